@@ -41,7 +41,8 @@ class Store:
         self._cache: dict[str, tuple[int, BundleSet]] = {}
 
     def bundle(self, digest: str, guest: str) -> Bundle | None:
-        """Return the guest's bundle from the set `digest`, or None.
+        """Return the guest's bundle (its definition, UEFI variables and TPM state) from the stored
+        set that `digest` names, or None.
 
         A damaged bundle counts as missing, so that it is fetched again.
         """
@@ -51,7 +52,8 @@ class Store:
         return None
 
     def bundles(self, digest: str) -> BundleSet:
-        """Return the bundles of the set `digest` by guest, or none if any is missing or damaged."""
+        """Return each guest's bundle (its definition, UEFI variables and TPM state) from the stored
+        set that `digest` names. The result is empty if any bundle is missing or damaged."""
         with suppress(OSError, GuestError):
             version = self._set(digest).stat().st_ctime_ns
             if (cached := self._cache.get(digest)) and cached[0] == version:
@@ -64,9 +66,11 @@ class Store:
         return {}
 
     def put(self, bundles: BundleSet) -> str:
-        """Store a set of bundles, and return the digest that names it.
+        """Store each guest's bundle (its definition, UEFI variables and TPM state) as one set, and
+        return the digest that names the set.
 
-        If a set with that digest is stored already, only the bundles that differ are written.
+        The digest covers only the definitions, so a set with that digest may be stored already.
+        Then only the bundles that differ are written.
         """
         digest = digest_of(bundles.values())
         if self.bundles(digest) == bundles:

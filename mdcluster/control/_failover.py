@@ -141,7 +141,8 @@ def guest_text(guest: GuestInfo, info: FailoverInfo) -> str:
 def guests_text(info: FailoverInfo) -> str:
     """List the guests, as in "web, db (off)".
 
-    A guest gets no remark if it is running, starting, stopping or stopped.
+    A guest gets no remark if it is running, starting, stopping or stopped. "off" means that the
+    guest itself was shut down on purpose, and stays off while its group runs.
     """
     usual = ("running", "starting", "stopping", "stopped")
     return ", ".join(

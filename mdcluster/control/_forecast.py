@@ -37,8 +37,8 @@ class OutcomeInfo(NamedTuple):
 
 
 class LossRow(NamedTuple):
-    """One row of the table: losses of one kind that have the same outcomes.
-    Each loss is considered alone, not together with the others."""
+    """One row of the forecast's table: possible losses of one kind, such as of hosts, that would
+    have the same outcomes for the arrays. Each loss is considered alone, not with the others."""
 
     kind: str  # a `LossKind`
     names: tuple[str, ...]  # of nodes, sites or disks; () also stands for all other disks
@@ -71,14 +71,20 @@ def first_few(names: Sequence[str], conjunction: str = "and", limit: int = 3) ->
 
 
 def if_any_fails(losses: Sequence[str]) -> str:
-    """Return a clause such as "if host a or b, or site east fails". A loss may be a list itself."""
+    """Return a clause such as "if host a or b, or site east fails".
+
+    Each text in `losses` names what may fail, and may have alternatives, as "host a or b" has.
+    """
     shown = [*losses[:2], f"one of {len(losses) - 2} others"] if losses[3:] else losses
     has_lists = any(" or " in one for one in shown)
     return f"if {', or '.join(shown) if has_lists else first_few(shown, 'or')} fails"
 
 
 def summary(forecast: ForecastStatus, health: Health | None) -> str:
-    """Summarize the forecast in a way that agrees with the cluster's present `health`."""
+    """Say in one line what would happen to the arrays if a part of the cluster failed.
+
+    The words depend on the present `health`, so that a cluster with a fault does not sound well.
+    """
     is_well = health in (None, Health.HEALTHY)
     if forecast.stopped_by:
         remark = {

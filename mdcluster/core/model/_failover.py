@@ -76,8 +76,8 @@ AnyMount = Volume | FileSystem | ArrayPart | Bind
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """Everything that a group's owner starts: the layers, the mounts, the addresses, the units and
-    the guests, in that order."""
+    """Everything that a group's owner starts: the layers (LUKS devices and volume groups), the
+    mounts, the addresses, the units and the guests, in that order."""
 
     volumes: tuple[Volume, ...]  # the first array identifies the group, and gives it its name
     address: str = ""  # with its prefix length, as in 192.0.2.10/24
@@ -270,9 +270,11 @@ class Duty(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """The core's instruction to the agent about one group, valid until the group's next order.
+    """The core's instruction about one group to the agent, which runs the services on this host. It
+    is valid until the group's next order.
 
-    After `STOP` or `ABORT`, the services never run again in that epoch.
+    `epoch` identifies one run of the services. After `STOP` or `ABORT`, they never run again in
+    that epoch.
     """
 
     group: ArrayId

@@ -100,7 +100,9 @@ def best_node(
     """Return the name of the best owner for the group among `nodes`, which must not be empty.
 
     The target of a move comes first. Clients cannot reach the `unfit` nodes, so those come last.
-    The `doubted` nodes may well work, so they get their turn once the others have failed.
+    The `doubted` nodes are expected to fail but may well work, so they get their turn once the
+    others have failed. `sites` has each node's site, and `states` the group's arrays. Among equals,
+    a node wins if its site has an in-sync member of each array.
     """
     preferred = group.config.preferred
     target = group.origin if group.failed_move else group.target
@@ -271,7 +273,8 @@ def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) ->
 
 
 def _live_change_refusal(cluster: ClusterState, group: Group, name: str) -> Reason | None:
-    """Return why the services of this group, which has an owner, cannot change at present."""
+    """Return why the services of this group, which has an owner, cannot change at present, or None
+    if they can. `name` is the group's name for the message."""
     assert group.ownership is not None
     stop_first = run_first("--failover-stop", name)
     if not cluster.supports(Feature.LIVE_CHANGES):
@@ -294,7 +297,8 @@ def _live_change_refusal(cluster: ClusterState, group: Group, name: str) -> Reas
 def revised(group: Group, arrays: Arrays) -> Group | None:
     """Return the group with a new revision, which makes its owner change to the recorded services.
 
-    Return None if the owner lacks one of the arrays, or has activated the first array anew.
+    Return None if the owner lacks one of the group's arrays, or has activated the first one anew.
+    That array's activation identifies the present run of the services.
     """
     ownership = group.ownership
     assert ownership is not None

@@ -55,7 +55,8 @@ def is_current(group: Group, status: ServiceStatus) -> bool:
 
 
 def with_reported_guests(group: Group, status: ServiceStatus) -> Group:
-    """Return the group with the guests' states and the digest that its owner reports.
+    """Return the group with the guests' states, and the digest of their definitions, as its owner
+    reports them in `status`.
 
     A guest that the status does not list keeps its recorded state.
     """

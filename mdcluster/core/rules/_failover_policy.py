@@ -59,7 +59,8 @@ def pause_ms(group: Group, timing: Timing) -> int:
 
 
 def awaits_agents(group: Group) -> bool:
-    """Return whether the writer should wait a moment for a candidate whose agent is absent.
+    """Return whether the writer should wait a moment for a candidate whose agent, the part of the
+    daemon that runs the services, is absent.
 
     That agent may be starting. But a group that is down after a fault takes any node that is ready.
     """
@@ -75,8 +76,8 @@ def gives_up(group: Group, level: int) -> bool:
 def released(group: Group, level: int) -> Group:
     """Return the group without an owner, for use when no node has its arrays any more.
 
-    An automatic group becomes `FAILED` after too many failures. The limit depends on `level`, which
-    is the cluster's feature level.
+    An automatic group becomes `FAILED` once its failures have reached the limit. That limit depends
+    on `level`, which is the cluster's feature level.
     """
     mode = Mode.FAILED if gives_up(group, level) else group.mode
     return replace(group, ownership=None, mode=mode, problem="", restarts=0)
@@ -157,7 +158,10 @@ def after_change(group: Group, status: ServiceStatus, arrays: Arrays) -> Group:
 
 
 def abandons_release(group: Group, waited_ms: int, timing: Timing, level: int) -> bool:
-    """Return whether to start the services again on an owner that cannot deactivate an array."""
+    """Return whether to start the services again on an owner that cannot deactivate an array.
+
+    `waited_ms` is how long the writer has waited for that, and `level` the cluster's feature level.
+    """
     return (
         Feature.FAILOVER_RETRIES.exists_at(level)
         and group.mode is Mode.AUTOMATIC
@@ -177,10 +181,11 @@ def sent_back(group: Group, why: str) -> Group:
 
 
 def left_alone(group: Group) -> Group:
-    """Return the record for a group that has no owner, and whose mode lets it get none.
+    """Return the group as it is to be stored while it has no owner, and its mode (such as
+    `SUSPENDED`) lets it get none.
 
-    If the group was suspended in the middle of a move, a fault is recorded, because the move was
-    not meant to leave the services down.
+    It is unchanged unless it was suspended in the middle of a move. Then a fault is recorded,
+    because the move was not meant to leave the services down.
     """
     if group.mode is Mode.SUSPENDED and group.origin:
         problem = f"it was suspended during its move from {group.origin}"

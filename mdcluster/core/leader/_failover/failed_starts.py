@@ -71,10 +71,11 @@ class FailedStarts:
         storage: StorageWatch | None,
         ready: Mapping[str, Incarnation],
     ) -> Group:
-        """Return the group, whose services have failed, with a failed start for its owner.
+        """Return the group, whose services have failed for the reason `detail`, with a failed start
+        recorded for its owner.
 
-        The group is unchanged if the services were past their start and probation, or if the owner
-        is not ready or has lost its storage.
+        The group is unchanged if the services had already been up for more than a short while, or
+        if the owner is not ready or has lost its storage.
         """
         assert group.ownership is not None
         owner = self._env.name_of(group.ownership.owner.node)

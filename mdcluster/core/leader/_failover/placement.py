@@ -73,7 +73,8 @@ class Placement:
     ) -> Incarnation | None:
         """Choose one of `nodes`, and propose the next step in activating the arrays there.
 
-        Return that node once all arrays are active on it, and None until then.
+        Return that node once all arrays are active on it, and None until then. `unfit` and
+        `doubted` only lower a node's rank, as in `best_node`.
         """
         if self._node not in nodes:
             self._node = self._choose(group, nodes, states, unfit, doubted)
@@ -97,7 +98,8 @@ class Placement:
     def share(self, node: Incarnation, states: list[ArrayState]) -> tuple[int, ...]:
         """Propose the next step in activating the arrays on `node` too, for a live migration.
 
-        Return the node's join epochs once it has all arrays, and () until then.
+        Return () until the node has all arrays. Then return its join epochs, the numbers that
+        identify its present activation of each array.
         """
         name = self._node = self._env.name_of(node.node)
         missing = [state for state in states if not join_epoch_of(state, node)]

@@ -69,8 +69,8 @@ class _PlannedMove:
 
 @dataclass(slots=True)
 class _Progress:
-    """The writer's notes on a group. They are discarded when the group's ownership, mode, target or
-    migration changes."""
+    """The writer's notes on a group's present step, such as when it began and which activations
+    were tried. They are discarded when the group's ownership, mode, target or migration changes."""
 
     key: tuple[Ownership | None, Mode, str, Migration | None]
     since_ms: int
@@ -206,7 +206,8 @@ class FailoverReconciler:
         }
 
     def condition_of(self, node: Incarnation) -> Condition:
-        """Return a node's condition by its latest report, which says nothing about its storage."""
+        """Return whether the node is ready for failovers, and which of them it does not expect to
+        serve. This comes from its latest report, which says nothing about its storage."""
         if (report := self._report_of(node)) is None:
             return Condition()
         name, unfit = self._env.name_of(node.node), [one.group for one in report.unfit]
@@ -279,9 +280,11 @@ class FailoverReconciler:
         return migrations.next_step(group, facts)
 
     def _holder(self, view: Group, progress: _Progress) -> Holder:
-        """Return the state of one of the two nodes that hold the arrays in a live migration.
+        """Return what the writer knows of one of the two nodes that hold the arrays in a live
+        migration: whether it still has the arrays and its storage, and the status of its services.
 
-        `view` is the group with that node as its owner.
+        `view` is the group with that node as its owner, and `progress` has the writer's notes on
+        it.
         """
         ownership = view.ownership
         assert ownership is not None

@@ -34,8 +34,11 @@ def unplugged(situation: Situation, node: str) -> Situation:
 
 
 def without_repeats(table: Forecast) -> Forecast:
-    """Drop the row for a host's cable or uplink if it only repeats that host's `HOST_LINK` row.
-    Rows are compared by their verdicts, nodes and copies."""
+    """Drop the row for the loss of a host's cable or uplink if it only repeats the `HOST_LINK` row,
+    in which that host loses just its contact with the other hosts.
+
+    Rows are compared by their verdicts, nodes and copies.
+    """
 
     def gist(outcome: Outcome) -> object:
         return outcome.verdict, outcome.nodes, outcome.copies

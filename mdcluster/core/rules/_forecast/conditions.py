@@ -56,11 +56,11 @@ def checks_of(
 def condition_in_tie(
     cluster: ClusterState, node: str, facts: NodeFacts, checks: Checks, lost: Set[DeviceId]
 ) -> Condition:
-    """Return the condition that the node would find in itself when it is cut off from its peers and
-    from the disks in `lost`.
+    """Return the node's own view of its ability to serve failovers, if it were cut off from its
+    peers and from the disks in `lost`.
 
-    In a tie, where two sides compete for the witness's vote, the conditions help to choose the
-    side.
+    In a tie, where two sets of nodes compete for the witness's vote, these views help to choose the
+    winner.
     """
     return Condition(
         is_ready=checks.can_start and not facts.agent_problem,

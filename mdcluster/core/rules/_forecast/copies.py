@@ -36,7 +36,8 @@ def with_failed(state: ArrayState, failed: Set[DeviceId]) -> ArrayState:
 
 def unreachable(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> Cause | None:
     """Return a cause that names the members, apart from `gone`, that the node cannot read or sees
-    only as an old copy. They would fail if it used the array. Return None if there are none."""
+    only as an old copy (a clone in place of the member). They would fail if it used the array.
+    Return None if there are none."""
     flaws = Flaw.UNREACHABLE, Flaw.OLD_COPY
     return _cause(node, index.defects(node, devices_left(state, gone), *flaws))
 
@@ -58,10 +59,12 @@ def start_refusal(
 
 
 def _view(index: Index, node: str, devices: list[DeviceId]) -> dict[DeviceId, CommitVersion]:
-    """Return the commit version that the node would report for each of `devices` at a start.
+    """Return the commit version, which tells how recent a member's metadata is, that the node would
+    report for each of `devices` at a start.
 
-    An old copy has the zero version, and a member that the node cannot reach is left out. The
-    result is empty if the node sees two disks with the identity of one member.
+    An old copy (a clone in place of the member) has the zero version, and a member that the node
+    cannot reach is left out. The result is empty if the node sees two disks with the identity of
+    one member.
     """
     if index.defects(node, devices, Flaw.TWIN):
         return {}

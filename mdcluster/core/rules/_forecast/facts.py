@@ -62,7 +62,8 @@ class Remedy(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """Something that a failover has on its owner, but would not have on the next one."""
+    """Something, such as a mount, that a failover group uses on its owner, but would lack on the
+    next owner because the group's stored settings do not provide it."""
 
     group: ArrayId
     detail: Text
@@ -93,7 +94,8 @@ class NodeFacts:
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """Everything that a forecast reads. Nodes go by their names."""
+    """Everything from which a forecast predicts what the loss of a host, disk or link would do to
+    the arrays. Nodes go by their names."""
 
     cluster: ClusterState
     arrays: Mapping[ArrayId, ArrayState]

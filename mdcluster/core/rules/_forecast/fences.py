@@ -42,14 +42,18 @@ class FenceResult:
 
     @property
     def failed(self) -> frozenset[DeviceId]:
-        """The members that the writer gives up before any method has fenced the node."""
+        """The members that the writer marks as failed before any method has fenced the lost node,
+        because it cannot preempt that node's key on them."""
         ended_ms = self.fenced_ms
         return frozenset(
             x for x, ms in self.failed_ms.items() if ended_ms is None or ms <= ended_ms
         )
 
     def unblocked_ms(self, array: ArrayId) -> int | None:
-        """Return when the array's writes no longer wait for this node after a member's failure."""
+        """Return how long after the loss the array's writes can go on, or None if they never can.
+
+        After a member's failure, they wait until the lost node can no longer write to the array.
+        """
         return _earliest(self.fenced_ms, self.reset_ms, self.locked_out_ms.get(array))
 
 

@@ -38,7 +38,7 @@ from mdcluster.core.rules._forecast.successor import Succession, Takeover, obsta
 
 
 def losses(situation: Situation) -> list[Loss]:
-    """Return every single loss that the cluster could suffer now."""
+    """Return every single loss of a host, site, disk, witness or link that could happen now."""
     index = Index(situation)
     hosts = [name for name in index.ids if name in index.alive]
     sites = sorted({index.sites[name] for name in hosts} - {""})
@@ -58,7 +58,8 @@ def losses(situation: Situation) -> list[Loss]:
 
 
 def double_losses(situation: Situation) -> list[Loss]:
-    """Return, for each host with a cable, the loss of its network and its disks together.
+    """Return, for each host whose cluster network has a cable (loopback has none), the loss of its
+    network and its disks together.
 
     One fault causes that only if both share an uplink. The daemon cannot tell whether they do, so
     these losses count neither for health nor for exit codes.
@@ -116,7 +117,8 @@ def why_quorum_needs(situation: Situation, node: str) -> Cause | None:
 def _as_recorded(
     situation: Situation, group: model.Group, owner: str, moves: list[Outcome]
 ) -> list[Outcome] | Cause:
-    """Adapt the outcomes in `moves` if the failover on `owner` differs from its stored settings.
+    """Adapt `moves`, the outcome of a move for each of the group's arrays, if the failover on
+    `owner` differs from its stored settings.
 
     The next owner starts only the stored services, so each outcome gets the difference as its
     cause. If the difference would prevent that start, return only the cause.
@@ -128,10 +130,11 @@ def _as_recorded(
 
 
 class _Table:
-    """Computes the outcomes of all arrays for one loss at a time.
+    """Computes the outcomes of all arrays for one loss, such as that of a host, at a time.
 
-    Arrays with the same layout, member states, sites and users share one computation, so hundreds
-    of them cost little. An array with a failover or a defective member has its own.
+    Arrays with the same layout, member states and sites that are active on the same nodes share one
+    computation, so hundreds of them cost little. An array with a failover or a defective member has
+    its own.
     """
 
     def __init__(self, index: Index) -> None:
@@ -176,7 +179,8 @@ class _Table:
 
 
 class _Futures:
-    """All the ways in which the cluster may go on after one loss."""
+    """The predictions for one loss, such as that of a host. There is one for each node that could
+    be the writer afterwards."""
 
     def __init__(self, index: Index, loss: Loss) -> None:
         if loss.kind is LossKind.HOST_CABLE:
@@ -189,7 +193,7 @@ class _Futures:
         )
 
     def worst(self, states: list[ArrayState]) -> list[Outcome]:
-        """Return the worst outcome of each array under any writer that could be elected.
+        """Return each array's worst outcome of the loss, under any writer that could be elected.
         `states` is either one array, or all arrays of one failover."""
         if isinstance(self._futures, Cause):
             return [_stop(self._futures)] * len(states)
@@ -203,7 +207,8 @@ class _Futures:
 
 
 class _Future:
-    """Predicts the arrays' outcomes after a loss, given that one particular node is the writer."""
+    """Predicts what happens to the arrays after `loss`, given the writer and the surviving nodes
+    that `term` names."""
 
     def __init__(self, index: Index, loss: Loss, term: quorum.Term) -> None:
         self._index = index
@@ -361,8 +366,9 @@ class _Future:
 
 
 def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, Cause]:
-    """Return the cause for each owner of an automatic failover that reaches no full copy, although
-    another candidate on `side` does.
+    """Return a cause, by the owner's name, for each owner of an automatic failover that reaches no
+    full copy although another candidate on `side` does. `side` has the nodes that still hear each
+    other after the loss.
 
     The writer takes the failover from such an owner, and must fence it because it still has writes
     in flight. The result is empty if arrays end with their daemon, as with the embedded driver.

@@ -69,8 +69,8 @@ class Index:
 
     @cached_property
     def checks(self) -> dict[str, Checks]:
-        """The results of each live node's checks, by name.
-        A node without fresh facts passes all."""
+        """What each live node's checks say that it can do, such as start arrays or fence others, by
+        the node's name. A node whose results are missing or have expired passes all checks."""
         cluster, arrays = self.situation.cluster, self.situation.arrays
         return {
             name: Checks() if name in self.without_facts else checks_of(cluster, arrays, facts)
@@ -86,7 +86,7 @@ class Index:
 
     @cached_property
     def array_of_active(self) -> dict[DeviceId, ArrayId]:
-        """The array of each member that has a role, among the arrays in use."""
+        """The array of each writable member that has a RAID slot, among the arrays in `in_use`."""
         states = self.in_use.values()
         return {m.device: state.uuid for state in states for m in state.writable if m.role >= 0}
 

@@ -25,7 +25,7 @@ class Loss:
 
 
 class Verdict(IntEnum):
-    """A greater verdict is worse."""
+    """What a loss, such as that of a host, would do to an array. A greater verdict is worse."""
 
     CONTINUES = 0
     PAUSES = 1
@@ -35,8 +35,8 @@ class Verdict(IntEnum):
 
 
 class Obstacle(StrEnum):
-    """The kinds of reason for a bad outcome.
-    The comment on each kind says which nodes `Cause.nodes` then holds."""
+    """The kinds of reason why a loss, such as that of a host, would end badly for an array. The
+    comment on each kind says which nodes `Cause.nodes` then holds."""
 
     NO_QUORUM = "no_quorum"  # the voters that are down already
     NO_WITNESS = "no_witness"  # the survivors that need the witness, and cannot use it
@@ -85,7 +85,8 @@ Forecast = dict[Loss, dict[ArrayId, Outcome]]
 
 @dataclass(frozen=True, slots=True)
 class Shortfall:
-    """An outcome that is worse than the configuration promises."""
+    """The predicted `outcome` of `loss` for an array, where it is worse than `promised`, the
+    outcome that the same configuration would have without defects or maintenance."""
 
     loss: Loss
     array: ArrayId

@@ -56,8 +56,11 @@ def _without_blame(facts: NodeFacts, nodes: Set[str]) -> NodeFacts:
 
 
 def is_worse(outcome: Outcome, than: Outcome) -> bool:
-    """Return whether `outcome` is worse than `than` because it stops, is unknown, leaves something
-    behind, or loses more copies through a defect. A longer pause does not count."""
+    """Return whether `outcome` is worse for an array than `than`. A longer pause does not count.
+
+    It is worse if the array stops, its fate is unknown, its failover moves without something that
+    it uses now, or it loses more copies because a node has a defect.
+    """
     if not outcome.survives:
         return outcome.verdict > than.verdict
     if outcome.cause and outcome.cause.obstacle is Obstacle.UNRECORDED:
