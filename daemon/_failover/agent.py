@@ -245,8 +245,8 @@ class Agent:
     async def _reboot(self) -> None:
         """Begin an ordinary reboot of the host, unless systemd is already shutting it down.
 
-        During the reboot, the shutdown guard fails the I/O that the arrays hold back. The host is
-        reset if the reboot takes too long.
+        During the reboot, the shutdown guard (`mdclusterd --guard-shutdown`) fails the I/O that the
+        arrays hold back. The host is reset if the reboot takes too long.
         """
         has_systemd = self._plan.setup.has_systemd
         with suppress(OSError):  # This includes the timeout.

@@ -30,8 +30,8 @@ async def host_problems(
     """Return this host's problems with running the group `spec`, each with advice on its cure.
 
     `running` has the groups that run on this host. With `only_fatal`, return only the problems that
-    would make a start fail. Only then are the start program's interpreter and `layer_obstacles`
-    checked too.
+    would make a start fail. Only then does the check also cover the start program's interpreter, a
+    missing Clevis for LUKS, and LVM's activation filter.
     """
     if invalid := [*spec_problems(spec, setup)]:
         return invalid
@@ -111,7 +111,7 @@ def _alias(volume: Volume) -> str:
     """Return the symbolic link by which /etc/fstab may name the volume's device: /dev/md/NAME for
     an array, or /dev/GROUP/VOLUME for a logical volume.
 
-    For a partition or a bind mount, return `volume.array` unchanged.
+    For a partition (NAME/N) or a bind mount (its source path), return `volume.array` unchanged.
     """
     if volume.is_array:
         return f"/dev/md/{volume.array}"

@@ -182,10 +182,10 @@ class Commands:
         return process.returncode
 
     def kill_leftovers(self) -> list[int]:
-        """Send SIGKILL to the commands that cancelled calls and earlier agents have left running.
+        """Send SIGKILL to all running commands of the group, except those of `run_to_end`.
 
-        Return the IDs of the processes that were signalled, without waiting for their end. The
-        commands of `run_to_end` are spared.
+        That includes the commands that cancelled calls and earlier agents have left behind. Return
+        the IDs of the processes that were signalled, without waiting for their end.
         """
         for pid in (alive := self._living(_Kind.CHILD)):
             _kill_group(pid)
@@ -208,7 +208,10 @@ def _spawn(
     out: IO[str] | None,
     stdin: int = subprocess.DEVNULL,
 ) -> subprocess.Popen[bytes]:
-    """Start a child without asyncio, which would delay the writing of the child's marker file."""
+    """Start a child without asyncio, so that the caller can write its marker file at once.
+
+    That file names the child's process, so that the next agent can find the child.
+    """
     return subprocess.Popen(
         argv,
         stdin=stdin,

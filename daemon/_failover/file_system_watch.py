@@ -35,7 +35,11 @@ class FileSystemWatch:
         self._host.prober.abandon(self._point)
 
     async def check(self, *, is_writable: bool) -> None:
-        """Raise `PartError` if the file system has failed. A probe that waits is no failure."""
+        """Raise `PartError` if the file system has failed. A probe that waits is no failure.
+
+        `is_writable` says that the mount table shows `rw`. Only then may the probe try a write, to
+        find out whether an ext4 has turned read-only.
+        """
         if (not self._task or self._task.done()) and self._host.now_ms() >= self._next_probe_ms:
             self.postpone()
             self._task = asyncio.create_task(self._probe(is_writable))

@@ -54,9 +54,11 @@ class Host:
         return self.mailbox.directory / f"{spec.name}.runs-here"
 
     def device(self, array: str, setup: HostSetup) -> str:
-        """Return the device path for a `Volume.array`, even if the device does not exist yet.
+        """Return the device path for `array`, even if the device does not exist yet.
 
-        With the embedded driver, an array's path is that of its NBD socket.
+        `array` is an array's name, NAME/N for its partition N, or a path, which is returned as it
+        is. If the daemon serves the arrays itself (the embedded driver), the result is an NBD
+        socket.
         """
         if array.startswith("/"):
             return array

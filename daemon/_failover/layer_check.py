@@ -54,10 +54,10 @@ async def layer_problems(
 
 
 async def layer_obstacles(run: Run, root: Path, spec: Spec) -> list[str]:
-    """Return the reasons, beyond `layer_problems`, why the layers would not open on this host.
+    """Return the reasons, beyond `layer_problems`, why the group's LUKS or LVM would not open here.
 
-    These are a missing Clevis, and LVM's activation filter. Earlier releases have accepted such
-    hosts, so `--failover` only warns of them.
+    These are a missing Clevis, and LVM's activation filter, which is read with the command runner
+    `run`. Earlier releases have accepted such hosts, so `mdcadm --failover` only warns of them.
     """
     found = []
     for layer in spec.layers:
@@ -78,7 +78,7 @@ async def layer_advice(run: Run, root: Path, spec: Spec) -> list[str]:
     """Return warnings about this host's LVM settings that need not keep the group from starting.
 
     They concern an activation filter that depends on tags, and a devices file that lacks one of the
-    group's physical volumes.
+    group's physical volumes. `run` runs the LVM commands that read the settings.
     """
     if not (groups := _volume_groups(root, spec)):
         return []
@@ -123,7 +123,8 @@ def _mounted_volumes(spec: Spec) -> set[str]:
 def _physical_volumes(root: Path, spec: Spec, group: Layer) -> list[tuple[str, str]]:
     """Return the path and an alias of each device on which the volume group probably lies.
 
-    Only the owner could tell for sure, since the cluster records just the order of the layers.
+    An array's alias is /dev/md/NAME, and a LUKS device's is its path again. Only the owner could
+    tell for sure, since the cluster records just the order in which LUKS and LVM are opened.
     """
     mounted = {one.array for one in spec.volumes if one.mount_point}
     earlier = _luks_devices(spec.layers[: spec.layers.index(group)])

@@ -193,7 +193,10 @@ class AgentLink:
         self.publish()
 
     def publish(self) -> None:
-        """Bring the agent's plan up to date with the orders, the groups and the settings."""
+        """Update the plan, which is the file that tells the agent what to run.
+
+        It is built from the core's latest orders, the cluster's groups and this node's settings.
+        """
         groups = {group.key for group in self._node.stable_state.cluster.failovers}
         down = {x.job[:2] for x in self._report.runs if x.state is ServiceState.DOWN}
         self._jobs = {
@@ -310,10 +313,12 @@ class AgentLink:
             self._runtime.feed(observed)
 
     def _status_of(self, run: Progress) -> model.ServiceStatus:
-        """Return the run's status for the core.
+        """Convert `run`, the state that the agent has saved for one group, to a status for the
+        core.
 
-        If the agent does not answer, or the service lease cannot be written, the saved state may be
-        stale. A run that was up or starting is then reported as starting, with that cause.
+        That state may be stale if the agent does not answer, or if the daemon cannot write the
+        service lease (the time until which the services may run). A group that was up or starting
+        is then reported as starting, with that cause.
         """
         doubt = self._agent_error or self._lease_error
         if doubt and run.state in (ServiceState.STARTING, ServiceState.UP):
@@ -440,7 +445,8 @@ class AgentLink:
         return users
 
     async def _transient(self, name: str) -> Transient:
-        """Ask the agent which mounts and snapshots of the group `name` are not meant to move.
+        """Ask the agent what the next owner of the group `name` need not set up: its LVM snapshots,
+        and the mounts that its services make themselves.
 
         The result is empty if the group does not run here. Raise `MdclusterError` if the agent
         cannot tell.
@@ -459,8 +465,8 @@ class AgentLink:
         )
 
     async def differences(self) -> tuple[Difference, ...]:
-        """Return how the mounts and layers of the groups that run here differ from the groups'
-        configuration. A group whose services are being changed is skipped."""
+        """Return how the mounts, LUKS devices and volume groups of the groups that run here differ
+        from their configuration. A group whose services are being changed is skipped."""
         stable_state, found = self._node.stable_state, []
         groups, me = stable_state.cluster.failovers, self._node.env.me
         names = {ArrayId(key): self._name_of(key) for key in stable_state.entries}

@@ -32,7 +32,8 @@ class VolumeList(NamedTuple):
     has_host_tags: bool
 
     def admission(self, group: str, devices: Collection[str] = ()) -> Admission:
-        """Return whether the filter lets LVM activate the volumes of `group` among `devices`.
+        """Return whether LVM would activate the volumes of the volume group `group` among
+        `devices`, would skip them, or would decide by their tags.
 
         If `devices` has no volume of that group, the admission of any one volume is enough.
         """
@@ -69,7 +70,10 @@ async def volume_list(run: Run) -> VolumeList:
 
 
 async def visible_devices(run: Run, root: Path) -> set[str] | None:
-    """Return the paths in the host's devices file, or None if LVM uses no such file."""
+    """Return the paths in the host's devices file, or None if LVM uses no such file.
+
+    `run` runs the command that asks LVM for the file's name.
+    """
     names = "devices/use_devicesfile", "devices/devicesfile"
     done = await run("lvm", "lvmconfig", "--typeconfig=full", *names)
     name = (_setting(done, "devicesfile") or "").strip('"')

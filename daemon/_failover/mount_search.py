@@ -23,6 +23,7 @@ def sort_out(
 
     `table` has all mounts of the host, in the same order. A bind mount of a directory onto itself
     with the same flags is left out. One whose source is visible nowhere is listed in `problems`.
+    With `is_device_read_only`, `ro` is dropped from the options of the bind mounts.
     """
     found = DeviceMounts([], [], [])
     unique = {(one.point, _root(one)): one for one in mounts}.values()
@@ -66,8 +67,11 @@ def _top(mount: Mount) -> str:
 
 
 def _sources(bind: Mount, whole: Iterable[Mount], table: Sequence[Mount]) -> Iterator[str]:
-    """Yield each path that could be the source of `bind`: a visible path in one of the `whole`
-    mounts that leads to the same file or directory."""
+    """Yield each visible path that leads to the same file or directory as the bind mount `bind`.
+
+    The paths lie in `whole`, the mounts of the entire file system or of its btrfs subvolumes.
+    `table` has all mounts of the host, and shows whether another mount hides a path.
+    """
     for holder in sorted(whole, key=lambda one: -len(one.root)):
         if not is_within(_root(bind), top := holder.root.rstrip("/")):
             continue

@@ -102,7 +102,8 @@ class Mount(Part):
     async def _check(self) -> None:
         """Run fsck, and raise `PartError` if the file system needs a manual repair.
 
-        A pause does not end fsck, since the array holds its I/O meanwhile.
+        fsck is not ended when the group pauses because this host's lease has run out, since the
+        array holds its I/O meanwhile.
         """
         self.step = f"checking the file system of {self._point} with fsck"
         done = await self._commands.run_to_end("fsck", "-a", "-T", "-M", self._device)

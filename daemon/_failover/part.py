@@ -7,7 +7,7 @@ from mdcluster.errors import MdclusterError
 
 
 class PartError(MdclusterError):
-    """A part has failed, or did not start or stop."""
+    """A part of a group, such as a mount or an address, has failed, or did not start or stop."""
 
 
 class Part:

@@ -19,7 +19,8 @@ from mdcluster.daemon._guests.part import Guests
 
 
 class Selection(NamedTuple):
-    """The parts that a change of a running group stops or starts."""
+    """The parts, such as mounts, addresses and units, that a change of a running group stops or
+    starts."""
 
     has_layers: bool
     points: frozenset[str]
@@ -37,9 +38,10 @@ def require_valid(host: Host, setup: HostSetup, spec: Spec) -> None:
 def parts_of(
     host: Host, commands: Commands, run: GuestKeeper, selection: Selection | None = None
 ) -> list[Part]:
-    """Return all parts of the run, or only the selected ones, in the order in which they start.
+    """Return a group's parts, such as its mounts, addresses and units, in their starting order.
 
-    The list is empty until the run has recorded its devices, since no part can exist before that.
+    `run` has the group's saved state on this host, and `selection` limits the parts. The list is
+    empty until `run` has recorded its devices, since no part can exist before that.
     """
     progress = run.progress
     spec, setup, parts = progress.job.spec, progress.setup, list[Part]()

@@ -48,9 +48,10 @@ class Prober:
         self._child: _Child | None = None
 
     async def probe(self, call: str, point: str) -> int | None:
-        """Have the child call `os.<call>` on the mount point, for an attribute that does not exist.
+        """Have the child make `call`, which is getxattr or removexattr, on the mount point `point`.
 
-        Return the call's errno, or 0. Return None if the child has ended or cannot start.
+        The call names an extended attribute that does not exist. Return the call's errno, or 0.
+        Return None if the child has ended or cannot start.
         """
         try:
             if not self._child or self._child.has_ended:
@@ -69,7 +70,10 @@ class Prober:
             self._child.end()
 
     def close(self) -> None:
-        """End the child and reap it, which an agent that replaces this one would not do."""
+        """Kill the child, and wait only briefly to reap it, since one of its threads may hang.
+
+        An agent that replaces this one would not reap the child.
+        """
         if self._child:
             self._child.end()
             with suppress(subprocess.TimeoutExpired):

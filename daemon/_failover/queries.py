@@ -28,7 +28,8 @@ _LVM_TIMEOUT_S: Final = 5.0
 
 
 class HostQueries:
-    """Answers the questions about this host's mounts, layers, programs and NFS settings.
+    """Answers the questions about this host's mounts, LUKS and LVM devices, NFS settings, and start
+    and stop programs.
 
     The `on_` methods are remote calls, whose argument has one item on each line.
     """
@@ -57,11 +58,11 @@ class HostQueries:
     async def difference(
         self, spec: Spec, compare: Callable[[Stack], Difference | None]
     ) -> Difference | None:
-        """Return how a running group's mounts and layers differ from its configuration, or None.
+        """Return how a running group's mounts, LUKS and LVM differ from its configuration, or None.
 
-        If `compare` finds a difference, the agent is asked which mounts and snapshots are not meant
-        to move, and the comparison is repeated without those. If the agent cannot tell, the
-        difference is returned only if the agent could not tell in the previous call either.
+        If `compare` finds a difference, the comparison is repeated without the snapshots and the
+        mounts that the services make themselves, which the agent names. If the agent cannot tell,
+        the difference is returned only if it could not tell in the previous call either.
         """
         if self._setup().is_embedded or not spec.managed:
             return None
@@ -78,7 +79,7 @@ class HostQueries:
         return compare(await self._stack(spec.managed, spec.name, ignored))
 
     async def _stack(self, arrays: Sequence[str], group: str, ignored: Transient) -> Stack:
-        """Return the layers and mounts on `arrays`, apart from the `ignored` ones.
+        """Return the LUKS devices, volume groups and mounts on `arrays`, except the `ignored` ones.
 
         The mounts of other groups are left out too, since they may lie inside those of `group`.
         """

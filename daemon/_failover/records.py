@@ -110,10 +110,10 @@ class Spec(NamedTuple):
         return max(above, key=lambda one: len(one.mount_point), default=None)
 
     def holder(self, source: str) -> str:
-        """Return the `Volume.array` of the device that stores the data of `source`.
+        """Return the array, partition or /dev/mapper device that stores the data of `source`.
 
-        For the source path of a bind mount, that is the device of the file system around the path.
-        Any other source is returned unchanged.
+        Both are written as in `Volume.array`. For the source path of a bind mount, the result is
+        the device of the file system around the path. Any other source is returned unchanged.
         """
         found = self.file_system_of(source) if Volume(source).is_bind else None
         return found.array if found else source
@@ -140,7 +140,11 @@ class HostSetup(NamedTuple):
 
 
 class Assignment(NamedTuple):
-    """The part of an `Order` that steers a live migration."""
+    """This host's role in a live migration, as the core has ordered it.
+
+    `duty` says whether the host may start, keep, send or receive the guests, and `peer` is the node
+    to which it sends them. A higher `turn` replaces the earlier role.
+    """
 
     turn: int = 0
     duty: Duty = Duty.ALONE
@@ -207,7 +211,7 @@ class Trigger(NamedTuple):
 
 
 class Transient(NamedTuple):
-    """Things on a running group's arrays that the next owner is not meant to set up."""
+    """The mounts and snapshots on a running group's arrays that the next owner need not set up."""
 
     mount_points: tuple[str, ...] = ()  # The services mount these by themselves.
     devices: tuple[str, ...] = ()  # LVM's snapshots, by their names in `MAPPER`
@@ -263,7 +267,7 @@ class Unfit(NamedTuple):
 
 
 class Report(NamedTuple):
-    """The agent's file. It has the state of the agent's runs, for the daemon and the next agent."""
+    """The file in which the agent saves each group's state, for the daemon and the next agent."""
 
     runs: tuple[Progress, ...] = ()
     is_leaving: bool = False

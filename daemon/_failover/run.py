@@ -52,7 +52,7 @@ SLOW_STEP_MS: Final = 4000
 
 
 class _Failures(NamedTuple):
-    """The attempts in a row that have failed to stop the same part."""
+    """The attempts in a row that have failed to stop the same part of a group, such as a mount."""
 
     part: Part | None
     first_ms: int
@@ -65,7 +65,7 @@ class Supervisor(Protocol):
     async def install_unit_files(self, spec: Spec) -> None: ...
 
     async def notice_shutdown(self) -> None:
-        """If the host is shutting down, steer every run to a stop."""
+        """If the host is shutting down, have every group that runs here stopped."""
 
 
 class Run:
@@ -95,20 +95,21 @@ class Run:
         return self.is_down or (self._phase is RunPhase.WATCHING and not is_sending)
 
     def want(self, job: Job) -> None:
-        """Remember `job` and wake the run, if the job has newer services or a different
-        `Assignment` for a live migration.
+        """Remember `job` and wake the loop in `work`, if the job has newer services or gives this
+        host a different role in a live migration.
 
-        The run changes to the newer services only after it has started the present ones.
+        The group changes to the newer services only after the present ones have been started.
         """
         if job.revision > self._wanted.revision or job.assignment != self._wanted.assignment:
             self._wanted = job
             self.wake.set()
 
     def steer(self, action: Action, setup: HostSetup, known_lease_ms: int = 0) -> None:
-        """Start, pause, stop or kill the run, as `action` and the service lease require.
+        """Start, pause, stop or kill the group's services, as `action` requires. This never waits.
 
-        This never waits. `known_lease_ms` is the end of the lease, as the agent has just read it
-        for all runs. If that time has passed, the lease is read again before it counts as ended.
+        The daemon allows services to run only until the service lease ends. After that, `RUN`
+        pauses them and `STOP` kills them. `known_lease_ms` is that end, as the agent has just read
+        it for all groups. If it has passed, the lease is read again before it counts as ended.
         """
         if self.is_down:
             return
@@ -197,8 +198,12 @@ class Run:
             self._update(state=ServiceState.STARTING, step=busy.step, detail=busy.outage)
 
     def _parts(self) -> list[Part]:
-        """Return the run's parts. They are built anew only when their inputs change, because they
-        remember earlier observations, such as a unit's crashes."""
+        """Return the group's parts, such as its mounts, addresses and units.
+
+        They remember earlier observations, such as a unit's crashes. So they are built anew only
+        when the services, the host's settings, the devices, the start's error or the triggering
+        units (timers, sockets and paths) change.
+        """
         progress = self.progress
         inputs = (
             progress.job.spec,
@@ -299,7 +304,10 @@ class Run:
             self._update(is_started=True)
 
     async def start_parts(self, selection: Selection | None = None) -> list[Part]:
-        """Start all parts or the selected ones, and return them."""
+        """Start the group's parts, such as its mounts, addresses and units, and return them.
+
+        With a `selection`, only the selected parts are started.
+        """
         spec, setup = self.progress.job.spec, self.progress.setup
         await self._supervisor.install_unit_files(spec)
         if triggers := await triggers_of(self._host, spec.units if setup.runs_units else ()):
@@ -349,7 +357,10 @@ class Run:
         return f"cannot write to {self._host.mailbox.directory}; free some space"
 
     async def _require_lease(self) -> None:
-        """Cancel the calling step if the lease has ended, as it has after a freeze of the host."""
+        """Cancel the calling step if the service lease has ended, as it has after a host's freeze.
+
+        That lease is the time until which the daemon allows this host's services to run.
+        """
         while self._phase not in SERVING or self._host.lease_left_ms() <= 0:
             self.steer(Action.RUN, self.progress.setup)
             await asyncio.sleep(0)
