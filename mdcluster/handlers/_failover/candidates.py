@@ -32,7 +32,8 @@ async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
 
 
 async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
-    """Return the candidates' warnings about interpreters, NFS, layers and addresses in use.
+    """Return the candidates' warnings about scripts whose interpreter is missing, the NFS setup,
+    the LVM and LUKS layers, and new addresses that are in use already.
 
     None of these makes `--failover` refuse the settings.
     """

@@ -153,9 +153,9 @@ class FailoverCommands:
         return {array: Goal(verb, node, info_of(view, array)) for array in arrays}
 
     async def _committed_view(self, proposal: str = "") -> NodeView:
-        """Return this node's view once there is a writer, and the cluster-wide entry is applied
-        here and includes the proposal with the ID `proposal`, if one is given. Raise `RequestError`
-        if that takes too long."""
+        """Return this node's view once there is a writer, and this node has applied its latest
+        stored version of the cluster's state. That version must include the proposal with the ID
+        `proposal`, if one is given. Raise `RequestError` if that takes too long."""
         deadline_s = time.monotonic() + TAKE_EFFECT_TIMEOUT_S
         while time.monotonic() < deadline_s:
             view = self._view()

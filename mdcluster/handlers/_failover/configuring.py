@@ -120,9 +120,10 @@ def _changing_group(view: NodeView, config: FailoverConfig) -> Group | None:
 
 def _left_behind(services: Services, found: Stack, view: NodeView) -> Iterator[str]:
     """Yield the problems and notes of `found`, and a warning for each of its mounts, mount flags
-    and layers that `services` lacks, and that would therefore not move to another node.
+    and LVM or LUKS layers that `services` lacks, and that would therefore not move to another node.
 
-    The mounts that the command drops are left out. Layers count only if `services` has any.
+    Mounts that the stored group has, but `services` lacks, are dropped on purpose and get no
+    warning. Layers count only if `services` has any.
     """
     yield from (*found.problems, *found.notes)
     names, group = array_names(view), group_of(view.cluster, services.arrays[0])

@@ -26,7 +26,8 @@ def _has_live_guests(group: Group) -> bool:
 async def why_impossible(
     calls: RemoteCalls, cluster: ClusterState, group: Group, target: str
 ) -> str:
-    """Return why the guests could not migrate to `target`, or to any candidate if it is ''.
+    """Return why the guests could not migrate to `target`, or '' if nothing prevents it. With an
+    empty `target`, return a reason only if they could migrate to none of the candidates.
 
     A silent node is no obstacle, since a migration that fails stops nothing.
     """

@@ -25,10 +25,11 @@ _PARTITIONS: Final = "partitions"
 
 
 async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
-    """Return the layers and mounts on the arrays, as reported by the first node that has one of
-    them active. If that node does not answer, the result has only the error, as a problem.
+    """Return the LVM and LUKS layers and the mounts on the arrays, as reported by the first node
+    that has one of them active. An array that runs only for a sync does not count as active.
 
-    The result is empty if no node has any of the arrays active.
+    The result is empty if there is no such node. If the node does not answer, the result has only
+    the error, as a problem.
     """
     owners = [one.node for state in states if not state.sync_only for one in state.running]
     if not owners:
@@ -98,7 +99,7 @@ def _has_partitions(head: bytes) -> bool:
 
 
 async def _first_sectors(node: NodeAccess, state: ArrayState) -> bytes:
-    """Return the first 36 KiB of the member that stores the start of the array's data.
+    """Return the first 36 KiB of the data area of the member that stores the array's start.
 
     The array itself is not read, since it may be active on another node, or on none. Return no
     bytes if this node cannot read such a member.

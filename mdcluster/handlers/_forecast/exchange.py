@@ -36,13 +36,15 @@ _CHANGED: Final = "forecast_facts_changed"
 
 class FactSource(Protocol):
     def facts(self) -> NodeFacts | None:
-        """Return the latest results of this node's checks without waiting, or None while any check
-        has no result yet."""
+        """Return the latest results of this node's self-checks, such as those of its fencing and
+        its access to the members, without waiting. Return None while any check has no result
+        yet."""
 
     def start_due_checks(self) -> None: ...
 
     async def renew(self, wait_s: float) -> None:
-        """Repeat this node's checks, and wait at most `wait_s` seconds for their results."""
+        """Repeat this node's self-checks, and wait at most `wait_s` seconds for their results. They
+        look for defects that would show in a failure, such as a broken fencing method."""
 
     async def after_reload(self, situation: Situation) -> Situation:
         """Return the situation as it would be after a reload of this node's configuration files.
@@ -67,8 +69,9 @@ class FactExchange:
         runtime.remote_calls.methods |= {_FETCH: self._on_fetch, _CHANGED: self._on_changed}
 
     def facts(self) -> dict[str, NodeFacts]:
-        """Return each voter's unexpired facts, by name. Their ages are set to 0, so that the
-        results of two calls are equal unless a fact has changed."""
+        """Return each voter's unexpired facts (its settings, and the defects that its self-checks
+        found), by name. Their ages are set to 0, so that the results of two calls are equal unless
+        a fact has changed."""
         view = self._view()
         if not view.cluster.supports(Feature.FORECAST):
             return {}
@@ -98,14 +101,15 @@ class FactExchange:
             await self._pause()
 
     async def _pause(self) -> None:
-        """Sleep until the next tick. While a serving voter's facts are missing, a limited number of
-        ticks are shorter, because the health report waits for those facts."""
+        """Sleep until the next tick. While the check results of a connected, undrained voter are
+        missing, a limited number of ticks are shorter, because the health report waits for them."""
         is_waiting = not self.facts().keys() >= self.serving_voters().keys()
         self._short_ticks = self._short_ticks + 1 if is_waiting else 0
         await asyncio.sleep(_SHORT_TICK_S if 0 < self._short_ticks <= _SHORT_TICKS_MAX else TICK_S)
 
     def serving_voters(self) -> dict[str, Incarnation]:
         """Return the incarnation of each connected voter that is not drained, by the voter's name.
+        An incarnation is one boot of a node, or one daemon process with the embedded driver.
 
         Return nothing if the cluster's feature level is too low for the forecast.
         """

@@ -144,8 +144,11 @@ class Lookout:
         return [*found, *await self._worsenings(before, after, told)]
 
     async def _await_writer(self) -> None:
-        """Wait a few seconds at most until there is a writer. There is no forecast without one, so
-        a move that is requested during an election would otherwise pass without a review."""
+        """Wait a few seconds at most until there is a writer.
+
+        Without one, the daemon cannot forecast the outcome of each failure, so a move that is
+        requested during an election would pass without a check for the risks that it adds.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(_ELECTION_WAIT_S):
                 while self.monitor.situation_for_review() is None:

@@ -61,8 +61,11 @@ async def compute(situation: Situation, work: Callable[[], _Result]) -> _Result:
 
 
 class ForecastMonitor:
-    """Keeps the forecast up to date for the health reports, and answers `what_if`.
-    `settings` returns the core's configuration and the timings in force."""
+    """Keeps the forecast, which is the expected outcome of each single failure, up to date for the
+    health reports, and answers `what_if`.
+
+    `settings` returns this node's configuration and the timings in force.
+    """
 
     def __init__(
         self,
@@ -148,10 +151,11 @@ class ForecastMonitor:
             self.problems()
 
     def problems(self) -> tuple[WaitInfo, ...]:
-        """Return the forecast's problems that lower the cluster's health.
+        """Return the problems that lower the cluster's health because the forecast shows that they
+        would worsen the outcome of a failure.
 
-        A problem counts once it has lasted for `GRACE_MS`. The defects and unfinished checks of a
-        node that has just booted or been undrained count at once.
+        A problem counts once it has lasted for `GRACE_MS`. On a node that has just booted or been
+        undrained, the defects that its self-checks find count at once, as do unfinished checks.
         """
         now_ms, found = boottime_ms(), self._current_risks()
         waits = found.problems if found else ()
@@ -179,8 +183,8 @@ class ForecastMonitor:
         )
 
     def _current_risks(self) -> risks.Risks | None:
-        """Return the latest risks, after assessing them again if that is due and cheap.
-        Only `run` assesses a large situation, because it can do so in a thread."""
+        """Return the risks that the latest forecast found, after repeating it if that is due and
+        cheap. With many arrays and nodes, only `run` repeats it, because it can use a thread."""
         if boottime_ms() < self._next_assessment_ms:
             return self._risks
         if (situation := self.situation()) is None:
@@ -208,7 +212,8 @@ def is_small(situation: Situation) -> bool:
 
 
 def _assess(situation: Situation, words: Words) -> tuple[risks.Risks | None, float]:
-    """Return the situation's risks, and the CPU seconds that their assessment took."""
+    """Return the risks that a forecast of each single failure finds in `situation`, and the CPU
+    seconds that it took. The risks are None if no array is in use. `words` supplies their texts."""
     began_s = time.thread_time()
     try:
         found = risks.assess(situation, words)

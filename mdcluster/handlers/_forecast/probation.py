@@ -31,10 +31,10 @@ class Probation:
         found: Risks | None,
         lasting: Collection[WaitInfo],
     ) -> list[WaitInfo]:
-        """Return the health problems of the `serving` voters that have not passed their checks yet,
-        and remember the voters that have passed.
+        """Return the health problems of the `serving` (connected and undrained) voters that have
+        not passed their self-checks since a boot or a drain, and remember those that have passed.
 
-        `found` is the result of the latest assessment, whose input was `assessed`. The problems in
+        `found` has the risks that the latest forecast found in `assessed`. The problems in
         `lasting` are left out, because the caller reports them itself.
         """
         if assessed is None:

@@ -51,10 +51,13 @@ class BlankFinder:
     def narrow(
         self, extents: Sequence[Range], hi_sectors: int, surveys: Collection[Survey]
     ) -> tuple[Ranges, BlankSpace]:
-        """Return `extents` without the blank space, and a report of that space for the core.
+        """Return `extents` without the blank space, which the members' `surveys` show as
+        unallocated on all of them, and a report of that space. The sync's window ends at
+        `hi_sectors`.
 
-        The core makes a window large if its space was reported as blank. Raise DriverError if much
-        of that space now holds data, so that the core retries with a window of ordinary size.
+        The writer makes a window large if its space was reported as blank. Raise DriverError if
+        much of that space now holds data, so that the writer retries with a window of ordinary
+        size.
         """
         geometry = self._geometry
         if any(one.is_wrong for one in surveys):

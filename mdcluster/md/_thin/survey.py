@@ -91,8 +91,9 @@ def survey_member(fd: int, data_offset_sectors: int, query: Query | None) -> Sur
 
 
 class _Search:
-    """Carries out one survey of one member.
-    `ask(sector)` returns the storage's extents from that sector on."""
+    """Finds out which of the queried sectors of one member are allocated, and reads samples of the
+    rest to check that it is blank. `ask(sector)` returns the storage's extents from that sector
+    on."""
 
     def __init__(self, fd: int, data_offset_sectors: int, ask: Callable[[int], _Extents]) -> None:
         self._fd, self._data_offset_sectors, self._ask = fd, data_offset_sectors, ask

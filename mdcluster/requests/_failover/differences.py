@@ -13,9 +13,9 @@ from mdcluster.requests._failover.stacks import Stack
 
 
 def unrecorded(services: Services, there: Services, names: layout.ArrayNames) -> Iterator[str]:
-    """Yield a sentence for each mount, mount flag or layer that is present (`there`), but missing
-    from the stored `services`, and for each bind mount whose source differs. Layers are compared
-    only if `services` has any."""
+    """Yield a sentence for each mount, mount flag or layer (LUKS device or volume group) that is
+    present (`there`), but missing from the stored `services`, and for each bind mount whose source
+    differs. Layers are compared only if `services` has any."""
     recorded = layout.table_of(services, names)
     for point, source in layout.table_of(there, names).items():
         if (known := recorded.get(point)) is None:
@@ -32,9 +32,13 @@ def unrecorded(services: Services, there: Services, names: layout.ArrayNames) ->
 def difference(
     services: Services, found: Stack, names: Mapping[ArrayId, str], taken: set[ArrayId]
 ) -> Difference | None:
-    """Return the most serious difference between the recorded `services` and the layers and mounts
-    that were `found` on the owner, or None. `names` has all arrays of the cluster, and `taken`
-    those that belong to any failover."""
+    """Return the most serious difference between the recorded `services` and the LVM, LUKS and
+    mounts that were `found` on the owner, or None.
+
+    A problem that must be fixed by hand comes first, then a needed array outside the group, then
+    anything else that is not recorded. `names` has all arrays of the cluster, and `taken` those
+    that belong to any failover.
+    """
     key = services.arrays[0]
     outsiders = {
         one: array

@@ -36,7 +36,8 @@ class Outsider(NamedTuple):
 
 
 class Stack(NamedTuple):
-    """The layers and mounts on a group's arrays on one node. Arrays are given by their names."""
+    """The layers (LUKS devices and volume groups) and mounts on a group's arrays on one node.
+    Arrays are given by their names."""
 
     layers: tuple[Layer, ...] = ()
     mapped: tuple[FileSystem, ...] = ()
@@ -50,8 +51,8 @@ class Stack(NamedTuple):
     has_programs: bool = False  # the node runs the services with a start program
 
     def services(self, names: ArrayNames) -> Services:
-        """Return a `Services` that has only this stack's layers and mounts, on the arrays in
-        `names`."""
+        """Return a `Services` that has only this stack's LVM and LUKS layers and its mounts, on the
+        arrays in `names`."""
         ids, direct = {name: x for x, name in names.items()}, {x.name: x for x in self.direct}
         volumes = tuple(
             Volume(array, one.mount_point, one.mount_options)
@@ -62,10 +63,11 @@ class Stack(NamedTuple):
         return Services(volumes, "", "", (), self.layers, self.mapped, parts, self.binds)
 
     def without_plain_mounts(self) -> "Stack":
-        """Return the stack without the mounts that lie directly on an array or its partitions.
+        """Return the stack without the mounts that lie directly on an array or its partitions,
+        which release 0.8 recorded only for `--mount=auto`.
 
-        All bind mounts stay if any layer has a mount, and none stays otherwise. Release 0.8
-        recorded the direct mounts only for `--mount=auto`.
+        All bind mounts stay if any file system is mounted from LVM or LUKS, and none stays
+        otherwise.
         """
         return self._replace(direct=(), array_parts=(), binds=self.binds if self.mapped else ())
 
@@ -73,10 +75,11 @@ class Stack(NamedTuple):
 def with_stack(
     new: Services, old: Services, args: FailoverArgs, found: Stack, names: ArrayNames
 ) -> Services:
-    """Return `new` completed with the group's layers and its other mounts.
+    """Return `new` completed with the group's LVM and LUKS layers and its other mounts.
 
-    `new` has only the mounts of whole arrays. The rest comes from `found` where the command asks
-    for that, and otherwise from the stored `old`. `args.array` must be a UUID.
+    `new` has only the mounts of whole arrays. The rest comes from `found` if the command has
+    `--mount=auto` or names a point that is mounted there, and otherwise from the stored `old`.
+    `args.array` must be a UUID.
     """
     there, named = found.services(names), {x.mount_point for x in new.volumes} - {""}
     is_auto = args.mount == AUTO
@@ -113,15 +116,16 @@ def _file_system(mount: AnyMount, services: Services) -> AnyMount | None:
 
 
 def _array_of(mount: AnyMount, services: Services) -> ArrayId | None:
-    """Return the array that stores the mount's files, or None if the files are on a layer."""
+    """Return the array that stores the mount's files, or None if they are on LVM or LUKS."""
     found = _file_system(mount, services)
     return found.array if isinstance(found, Volume | ArrayPart) else None
 
 
 def _newly_named_arrays(new: Services, old: Services, there: Services) -> set[ArrayId]:
-    """Return the arrays that are mounted on the point which the command gives for them.
+    """Return the arrays that are mounted at present (`there`) on the point which the command's
+    settings (`new`) give for them.
 
-    A point that the group has already does not count, so a repeated command changes nothing.
+    A point in the stored settings (`old`) does not count, so a repeated command changes nothing.
     """
     mounted = {(_array_of(one, there), one.mount_point) for one in there.mounts}
     named = (one for one in new.volumes if one.mount_point not in old.mount_points)
@@ -138,8 +142,10 @@ def _merged(
     takes_layers: bool,
 ) -> Services:
     """Return `new` with the present mounts (`there`) of `arrays`, and the stored mounts (`old`) of
-    the other arrays that are not `cleared`. The layers and their mounts come from `there` if
-    `takes_layers`, and otherwise from `old`."""
+    the other arrays, except for the `cleared` ones, which the command gives an empty `--mount`.
+
+    The LVM and LUKS layers and their mounts come from `there` if `takes_layers`, else from `old`.
+    """
     lower, kept = there if takes_layers else old, {*new.arrays} - arrays - cleared
     parts = [one for one in there.array_parts if one.array in arrays]
     parts += [one for one in old.array_parts if one.array in kept]
@@ -188,10 +194,12 @@ def _following(bind: Bind, old: Services, new: Services) -> Bind | None:
 def _with_known_options(
     merged: Services, new: Services, old: Services, *, is_auto: bool
 ) -> Services:
-    """Return `merged` with the stored options for each mount point that `old` has already.
+    """Return `merged`, the group's complete new services, with the stored options for each mount
+    point that `old` has already.
 
-    Without `is_auto`, a mount in `new` keeps the options that it has there. With `is_auto`, a mount
-    also gets the flags that it has gained since it was recorded.
+    With `--mount=auto` (`is_auto`), a mount also gets the flags that it has gained since it was
+    recorded. Otherwise, a mount that the command's settings (`new`) have keeps its options from
+    there.
     """
     known = {one.mount_point: one.mount_options for one in old.mounts}
 

@@ -110,9 +110,10 @@ def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> Failover
 
 
 def waits(view: NodeView, array: ArrayId | None) -> Iterator[WaitInfo]:
-    """Yield the waits that `--why` shows for the failover of `array`.
+    """Yield the entries in which `--why` explains what holds up the failover of `array`.
 
-    Without an array, yield those of all failovers, and one for each drained node.
+    Without an array, yield those of all failovers, and one for each drained node, since no services
+    can move to it.
     """
     drained = tuple(filter(view.cluster.voter_named, view.cluster.drained))
     for info in filter(None, (info_of(view, array),) if array else infos(view)):
@@ -187,7 +188,8 @@ def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
 def group_differences(
     before: ClusterState, after: ClusterState, names: ArrayNames
 ) -> Iterator[tuple[Group, str]]:
-    """Yield each group that has visibly changed, with a description of the change."""
+    """Yield each group that was set up or removed, or whose settings or reported status have
+    changed, with a description of the change."""
     old, new = ({group.key: group for group in one.failovers} for one in (before, after))
     for key, group in (old | new).items():
         if key not in new:

@@ -40,10 +40,10 @@ def guest_waits(info: FailoverInfo) -> Iterator[WaitInfo]:
 
 
 def migration_wait(info: FailoverInfo, text: str) -> WaitInfo:
-    """Return the wait that `--why` shows during a live migration, beginning with `text`.
+    """Return the entry that `--why` shows during a live migration, beginning with `text`.
 
-    If the migration has a problem, or has halted with guests on both nodes, it counts as a fault of
-    the guests, because no crashed guest is restarted until the migration ends.
+    If the migration has a problem, or has halted with guests on both nodes, the entry's cause is
+    `GUEST` instead of `MOVING`, because no crashed guest is restarted until the migration ends.
     """
     cause, ends = WaitCause.MOVING, "the migration has ended"
     if info.migration == Phase.SPLIT:

@@ -34,7 +34,8 @@ class Risks(NamedTuple):
 
 
 def assess(situation: Situation, words: Words) -> Risks | None:
-    """Run the forecast and summarize it for the health reports. Return None if no array is in use.
+    """Forecast what each single failure would do to each array, and summarize that for the health
+    reports, in texts from `words`. Return None if no array is in use.
 
     An outcome that is unknown, because a node's checks have no recent result, does not count as a
     problem, since that is normal during an upgrade.
@@ -63,12 +64,13 @@ def _waits(found: Iterable[Shortfall], cause: WaitCause, words: Words) -> Iterat
 def worsenings(
     before: Situation, after: Situation, words: Words, told: Iterable[Cause] = ()
 ) -> list[str]:
-    """Return a warning for each harm that a loss would do in `after`, but not in `before`.
+    """Return a warning, in texts from `words`, for each harm that the loss of a host, disk or other
+    part would do in `after`, but not in `before`.
 
-    For each array, the worst outcomes of each kind of loss are compared. Single losses are not,
-    because a move merely shifts a risk from one host to another. An array that is in use only in
-    `after` is compared with its forecast in a cluster without defects, drains and suspensions. The
-    causes in `told` have been reported, and are left out.
+    For each array, only the worst outcome of each kind of loss is compared, because a move merely
+    shifts a risk from one host to another. An array that is in use only in `after` is compared with
+    its forecast in a cluster with no faulty or drained nodes and no suspended failovers. The causes
+    in `told` have been reported, and are left out.
     """
     harm: dict[tuple[ArrayId, LossKind], int] = {}
     results = [*_results(before)]
@@ -103,10 +105,10 @@ def _ends_migration(before: ArrayState | None, outcome: Outcome) -> bool:
 
 
 def _harm(outcome: Outcome) -> int:
-    """Rank an outcome as harmless, as the needless loss of a copy, or as a stop.
+    """Rank an outcome as harmless (0), as the avoidable loss of a copy (1), or as a stop (2).
 
-    An unknown outcome ranks as harmless. So does the loss of the last copy, because the dry run and
-    health report a lack of redundancy.
+    An unknown outcome ranks as harmless. So does a stop for want of any other copy of the data,
+    because the dry run and health already report that lack of redundancy.
     """
     if outcome.cause is None or outcome.cause.obstacle in (Obstacle.NO_COPY, Obstacle.OLD_FACTS):
         return _NONE

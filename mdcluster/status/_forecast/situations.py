@@ -22,8 +22,11 @@ from mdcluster.status import views
 def situation_of(
     view: NodeView, config: NodeConfig, timing: Timing, facts: Mapping[str, NodeFacts]
 ) -> Situation | None:
-    """Build the forecast's input from this node's view.
-    Return None if there is no writer, since the view may then be out of date."""
+    """Build the input for the forecast of failures from this node's view, and from `facts`, which
+    has the results of each voter's self-checks by name.
+
+    Return None if there is no writer, since the view may then be out of date.
+    """
     writer = view.me.node if view.role == views.WRITER_ROLE else view.writer
     names = {voter.node: voter.name for voter in view.cluster.voters if voter.node}
     if writer not in names:
@@ -49,8 +52,11 @@ def owner_of(situation: Situation, group: model.Group) -> str:
 
 
 def with_change(situation: Situation, change: changes.Change, *, force: bool = False) -> Situation:
-    """Return the situation after a command's change. It stays the same if the rules refuse the
-    change, or if the forecast does not model that kind of change."""
+    """Return the forecast's input as it would be after `change`. It stays the same if the writer
+    would refuse the change, or if the forecast does not model that kind of change.
+
+    `force` applies a change to an array as if the command had `--force`.
+    """
     if isinstance(change, changes.TransferWriter):
         voter = situation.cluster.voter(change.target)
         is_alive = voter and voter.name in situation.alive

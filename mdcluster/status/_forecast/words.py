@@ -51,7 +51,8 @@ _FLAW_TEXTS: Final = {
 
 @dataclass(slots=True)
 class Finding:
-    """One cause, with all the losses, arrays and disks that it concerns."""
+    """One cause of bad outcomes in a forecast, with all the losses (such as the failure of a host
+    or a link), arrays and disks that it concerns."""
 
     cause: Cause
     stops: bool
@@ -61,8 +62,11 @@ class Finding:
 
 
 class Words:
-    """Names the losses, arrays and disks of one situation, and explains its bad outcomes.
-    `paths` has the members' paths on this node."""
+    """Puts a forecast for `situation` into words. It names the arrays, the disks and the losses
+    (such as the failure of a host or a link), and explains the bad outcomes.
+
+    `paths` has the members' paths on this node.
+    """
 
     def __init__(self, situation: Situation, view: NodeView, paths: Mapping[DeviceId, str]) -> None:
         self._situation, self._view, self._paths = situation, view, paths

@@ -21,8 +21,9 @@ pause only from this length on."""
 
 
 def failures_ms(index: Index, nodes: Set[str], lost: Set[DeviceId]) -> int:
-    """Return how much longer writes wait because several arrays lose an active member at once.
-    An array counts if one of `nodes` runs it, and if it still has a full copy without `lost`."""
+    """Return how much longer writes wait when several arrays lose an active member at once than
+    when only one does. An array counts if it has an active member among the `lost` disks, still has
+    a full copy without them, and runs on one of `nodes`."""
     hit = {index.array_of_active[device] for device in lost if device in index.array_of_active}
     if len(hit) <= 1:
         return 0

@@ -43,7 +43,8 @@ class Side:
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """One possible result of a loss: the side that keeps the quorum, and its writer."""
+    """One possible result of the loss of a host, disk, site, link or witness: the side (the nodes
+    that still hear each other) that keeps the quorum, and its writer."""
 
     side: Side
     writer: str
@@ -125,10 +126,11 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
 
 
 def _stalled_terms(index: Index, side: Side, has_witness: bool) -> list[Term]:
-    """Return a list with the present writer's term if its side has a quorum, or else [].
+    """Return the result in which the present writer stays, as a list of one `Term`, or [] if its
+    `side` has no quorum.
 
     Nodes that cannot write their journals count for that quorum, because heartbeats need no
-    journal. The term's `stall` names the first such node, and is None if there is none.
+    journal. They can hold up commits, so the result's `stall` names the first of them, if any.
     """
     writer = index.situation.writer
     with_witness = has_witness and not index.facts[writer].witness_problem
@@ -143,12 +145,12 @@ def _around(index: Index, node: str, side: Side) -> Side:
 
 
 def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int) -> list[Term]:
-    """Return the possible results when nodes that are cut off from the writer of `term` compete
-    with it for the witness.
+    """Return each side and writer that may prevail in a tie, in which the witness's vote decides
+    between the writer of `term` and the `bidders`, the cut-off nodes that ask for that vote.
 
-    That writer holds the witness at first. The `bidders` still hear a writer until `heard_ms` after
-    the loss. Meanwhile, the members that the side of `term` cannot reach fail, which can change
-    which side is the fitter one.
+    That writer holds the witness at first. The bidders wait until `heard_ms` after the loss, when
+    an earlier writer's lease ends. Meanwhile, the members that the side of `term` cannot reach
+    fail, which can change which side is better able to run the services.
     """
     cluster = index.situation.cluster
     if (
@@ -165,7 +167,12 @@ def _after_tie(index: Index, term: Term, bidders: dict[str, Side], heard_ms: int
 def _after_bids(
     index: Index, term: Term, bidders: dict[str, Side], heard_ms: int, failed: Set[DeviceId]
 ) -> list[Term]:
-    """Return the terms that may follow a tie in which the side of `term` fails these members."""
+    """Return each side and writer (a `Term`) that may prevail in a tie, if the side of `term` marks
+    the members in `failed` as failed.
+
+    The `bidders` are the nodes, each with its side, that are cut off from the writer and ask for
+    the witness's vote. They wait until `heard_ms` after the loss before they time out and ask.
+    """
     situation, timing = index.situation, index.situation.timing
     failed_ms = max(situation.path_retry_ms or 0, term.elected_ms)
     # The bid and the writer's resignation both travel through the witness.
@@ -196,9 +203,12 @@ def _is_shared(index: Index, side: Side, devices: Set[DeviceId]) -> bool:
 
 
 def _after_yield(index: Index, winner: Term, former: Term, failed: Set[DeviceId]) -> list[Term]:
-    """Return the terms that may follow after `former` has given way to `winner` in a tie.
-    The former writer then bids too. It gets the role back if the members that fail on the winner's
-    side make its own side the fitter one."""
+    """Return each side and writer that may prevail after the writer of `former` has given up the
+    witness's deciding vote to that of `winner`.
+
+    The former writer then asks for that vote again. It gets its role back if the members that the
+    winner's side marks as `failed` leave the former side better placed to continue.
+    """
     situation, timing = index.situation, index.situation.timing
     failed_ms = max(situation.path_retry_ms or 0, winner.elected_ms + timing.suspect_ms)
     is_decided = failed_ms >= winner.elected_ms + takeover_delay_ms(timing)
@@ -213,7 +223,8 @@ def _after_yield(index: Index, winner: Term, former: Term, failed: Set[DeviceId]
 
 
 def term_after_handover(index: Index, term: Term) -> Term | None:
-    """Return the term of the node to which the writer must hand over its role, or None.
+    """Return the side of `term` with the node to which its writer must hand over the role, or None
+    if there is no such handover.
 
     The writer must do so if an array loses a member, and the writer reaches no remaining member on
     which to record the failure, but another node of its side runs the array and reaches one.
@@ -252,7 +263,8 @@ def unrecorded_failure(
 
 
 def _ways_to_fail(index: Index, side: Side) -> list[frozenset[DeviceId]]:
-    """Return each set of members that the side may have failed by the end of a tie.
+    """Return each set of members that the side may have failed by the end of a tie, in which the
+    witness decides which of two groups of nodes that have lost each other continues.
 
     There is only one set if path errors are retried (`path_retry_ms`). Otherwise, a side that
     reaches no full copy of an array still fails its members one by one, and keeps only the last
@@ -344,7 +356,11 @@ def unstorable(index: Index, nodes: Iterable[str]) -> Cause | None:
 
 
 def _yields(index: Index, term: Term, bidders: Mapping[str, Side], failed: Set[DeviceId]) -> bool:
-    """Return whether the writer gives way to a bidder, once the members in `failed` have failed."""
+    """Return whether the writer of `term` resigns once the members in `failed` have failed.
+
+    It does if one of the `bidders`, the cut-off nodes that ask for the witness's vote, has a higher
+    `Standing` than the writer's side, above all by being able to run more of the failovers.
+    """
     situation, cluster = index.situation, index.situation.cluster
     states = (copies.with_failed(state, failed) for state in situation.arrays.values())
     ranks = site_ranks(situation.specs, states)
