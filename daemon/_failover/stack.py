@@ -66,13 +66,14 @@ class Devices:
         return {layer for device in self.above() if (layer := self.layer(device))}
 
     def foreign(self) -> set[str]:
-        """Return the kernel names of all device-mapper devices on this host that `above` does not
-        list. Devices with no device below them are left out."""
+        """Return the kernel names of the device-mapper devices on this host that are not stacked on
+        the arrays, or that are ignored. Devices with no device below them are left out."""
         in_use = {slave.parents[1].name for slave in self._block.glob("dm-*/slaves/*")}
         return in_use - {*self.above()}
 
     def ordered_layers(self) -> tuple[Layer, ...]:
-        """Return the open layers, each after those that it needs. Raise `CycleError` otherwise."""
+        """Return the open LUKS devices and volume groups on the arrays, each after those that it
+        lies on. Raise `CycleError` if there is no such order."""
         order: TopologicalSorter[Layer] = TopologicalSorter()
         for device in (above := sorted(self.above(), key=self.name)):
             if layer := self.layer(device):
@@ -129,9 +130,11 @@ class Devices:
 
 
 def find_stack(root: Path, arrays: Mapping[str, str], ignored: Transient | None = None) -> Stack:
-    """Return the layers and mounts on the arrays, and the reasons why any of them could not move.
+    """Return the LUKS devices, volume groups and mounts on the arrays, and the reasons why any of
+    them could not move to another host.
 
-    `arrays` has the device of each array, by the array's name.
+    `root` is the directory that holds sys/ and proc/. `arrays` has the device of each array, by the
+    array's name. The temporary mounts and snapshots in `ignored` are left out.
     """
     ignored = ignored or Transient()
     devices = Devices(root, arrays.values(), ignored.devices)

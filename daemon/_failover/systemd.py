@@ -45,7 +45,8 @@ async def show(commands: Commands, units: Sequence[str], *names: str) -> dict[st
 
 
 async def show_shared(host: Host, units: Sequence[str], *names: str) -> dict[str, Properties]:
-    """Like `show`, but in one process with the other groups that ask for the same properties."""
+    """Return the properties `names` of each unit. Groups that ask for the same properties share one
+    call of `systemctl show`."""
     commands = host.commands_of("agent")
     return await host.unit_queries.ask(names, units, lambda many: show(commands, many, *names))
 
@@ -123,7 +124,9 @@ class UnitFiles:
         self._lock = asyncio.Lock()
 
     async def install(self, specs: Iterable[Spec], setup: HostSetup) -> None:
-        """Write the files of these groups, and remove those of all others."""
+        """Write the unit files of the groups in `specs`, remove those of all others, and reload
+        systemd if needed. A group that is invalid with this host's settings (`setup`) loses its
+        files too."""
         async with self._lock:
             wanted, present = await self._wanted(specs, setup), self._present()
             if present != wanted:

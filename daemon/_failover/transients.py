@@ -28,8 +28,8 @@ class Transients:
         up.
 
         The mounts are those that the services have made, and read-only btrfs subvolumes. Return
-        None if the run has not begun to start its parts, or if LVM fails or gives no answer in
-        time.
+        None if the agent's record of the group (`progress`) shows that its start has not begun, or
+        if LVM fails or gives no answer in time.
         """
         spec = progress.job.spec
         if not progress.devices or (snapshots := await self._snapshots(progress)) is None:

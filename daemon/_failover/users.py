@@ -154,7 +154,8 @@ class OtherUsers(Part):
         )
 
     async def _possible_services(self, users: list[Process]) -> list[Process]:
-        """Return those of `users` that the group's services may have started outside their units.
+        """Return those of `users`, the processes that use the arrays, that the group's services may
+        have started outside their units.
 
         With `[failover] start_program`, these are all that have no terminal. Otherwise they are the
         containers and virtual machines, provided that one of the group's units starts any.
@@ -189,8 +190,8 @@ class OtherUsers(Part):
         return any(_ENGINE_COMMAND.search(unit["ExecStart"]) for unit in units.values())
 
     async def _stop_dependent_units(self, users: list[Process]) -> None:
-        """Have systemd stop each unit that contains one of `users` and that depends on the group's
-        units or mounts. Do nothing if the stop is forced."""
+        """Have systemd stop each unit that contains one of the processes `users` and that depends
+        on the group's units or mounts. Do nothing once `kill` has been called."""
         units = await self._dependent_units() & {unit for one in users for unit in one.units}
         if units and not self._is_forced:
             self._stopping_units = units

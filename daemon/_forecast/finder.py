@@ -160,17 +160,21 @@ class FactFinder:
         return [x for x in states if x.uuid in moving or (x.exclusive and x.running)]
 
     def _arrays_for_driver(self) -> list[ArrayState]:
-        """Return the arrays for which the driver is tried: those of the failovers, or if there are
-        none, the other startable ones. A node has only one `driver_problem`, so a problem with
-        another array would count against the failovers."""
+        """Return the arrays for which this node checks that its RAID driver could start them.
+
+        These are the failovers' arrays, or if there are none, the exclusive arrays that some node
+        runs. A node has only one `driver_problem`, so a problem with another array would count
+        against the failovers.
+        """
         states, moving = self._startable_arrays(), {*self._moving_arrays()}
         return [state for state in states if state.uuid in moving] or states
 
     def _driver_findings(self) -> tuple[str, list[Unfitness]]:
-        """Return the values for `NodeFacts.driver_problem` and for `NodeFacts.failing`.
+        """Return why the RAID driver could not start arrays here, as a problem of the whole node
+        (`NodeFacts.driver_problem`) or as a list of the affected failovers (`NodeFacts.failing`).
 
-        If some failover has no problem, only the affected ones are listed. One array's socket or
-        RAID level must not count against the others. Otherwise, the problem is the whole node's.
+        The list is used if some failover has no problem, since one array's NBD socket or RAID level
+        must not count against the others.
         """
         if not (problems := self._host.driver_problems):
             return "", []
@@ -184,7 +188,7 @@ class FactFinder:
 
     def _manual_arrays(self) -> list[ArrayState]:
         """Return the exclusive arrays that run only on other nodes, and so could be moved here by
-        hand. Those that `_arrays` returns are left out."""
+        hand. Those that `_arrays` already selects for a failover or for fencing are left out."""
         checked, me = {state.uuid for state in self._arrays()}, self._node.env.me
         others = (state for state in self._startable_arrays() if state.uuid not in checked)
         return [state for state in others if state.running and me not in state.running]

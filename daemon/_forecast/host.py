@@ -35,8 +35,11 @@ _Addresses = tuple[list[str], list[tuple[ArrayId, Services]]]
 
 
 class HostTrials:
-    """Holds the periodic checks of this host, and gives their latest results.
-    `startable` returns the arrays for which the driver is tried."""
+    """Holds the periodic checks of this host's journal, RAID driver, orders to the failover agent
+    and cable, and gives their latest results.
+
+    `startable` returns the arrays that the driver must be able to start.
+    """
 
     def __init__(
         self,
@@ -75,7 +78,8 @@ class HostTrials:
 
     @property
     def driver_problems(self) -> dict[str, str]:
-        """Why the driver could not start an array, by the array's name."""
+        """Why the RAID driver would fail to start an array here, by the array's name, according to
+        the latest periodic check."""
         return {name: clipped(why) for name, why in (self._driver.result or {}).items()}
 
     @property

@@ -124,7 +124,10 @@ class MemberCheck:
 
     async def _clones_among(self, scans: dict[DeviceId, DeviceScan]) -> list[DeviceId]:
         """Return the disks that are clones although their metadata is up to date.
-        The nodes that run each disk's array are asked, unless the disk has a recent proof."""
+
+        The nodes that run each disk's array are asked whether it is the member that they use,
+        unless they have recently confirmed that.
+        """
         now_ms = boottime_ms()
         proofs = self._proofs_ms.items()
         self._proofs_ms = {key: ms for key, ms in proofs if now_ms - ms < _PROOF_VALID_MS}

@@ -26,7 +26,8 @@ DIGEST: Final = re.compile(r"[0-9a-f]{16}")
 
 
 class Stamp(NamedTuple):
-    """The version of a guest's bundle. The higher stamp marks the newer bundle.
+    """The version of a guest's bundle, which holds its definition, UEFI variables and TPM state.
+    The higher stamp marks the newer bundle.
 
     The epoch, from `stamp_epoch`, is compared first, so a later owner's bundle wins, whatever the
     hosts' clocks say. The serial is a time in milliseconds that rises with each bundle.
@@ -37,10 +38,12 @@ class Stamp(NamedTuple):
 
 
 def stamp_epoch(last_join_epoch: int, *, is_alone: bool) -> int:
-    """Return the `Stamp.epoch` for a new run, from the last join epoch of the group's first array.
+    """Return the `Stamp.epoch` for the bundles that a host packs, so that they count as newer than
+    those of the group's earlier owners.
 
-    The host that is left alone after a migration gets a higher epoch than the other holder, even if
-    that holder joined later.
+    `last_join_epoch` is that of the group's first array, and rises whenever a node starts the
+    array. During a live migration, two hosts have the arrays. The one that keeps them (`is_alone`)
+    gets a higher epoch than the other, even if the other started them later.
     """
     return 2 * last_join_epoch + (1 if is_alone else 0)
 

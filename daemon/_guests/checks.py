@@ -35,7 +35,8 @@ def is_on_arrays(path: str, spec: Spec) -> bool:
 
 
 def storage_problems(domain: Domain, spec: Spec) -> Iterator[Problem]:
-    """Yield the findings about a guest's writable disks. They are the same on every host."""
+    """Yield the problems that a guest's writable disks would cause in a takeover, such as an unsafe
+    cache mode or a place outside the arrays of `spec`. They are the same on every host."""
     for disk in domain.disks:
         if not disk.is_readonly:
             yield from _disk_problems(f"the disk {disk.target} of {domain.name}", disk, spec)

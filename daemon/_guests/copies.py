@@ -45,7 +45,8 @@ class Offer(NamedTuple):
 
 
 class Holding(NamedTuple):
-    """A summary of a host's latest set, short enough for the argument of a remote call.
+    """A summary of the set of bundles that a host has last packed or fetched, short enough for the
+    argument of a remote call.
 
     A standby sends it to the owner, which thus learns whether the standby is up to date.
     """
@@ -59,7 +60,8 @@ Fetch = Callable[[str, str], Awaitable[Any]]
 
 
 class Copies:
-    """Packs, offers and fetches the bundles of one group on this host.
+    """Packs, offers and fetches one group's bundles on this host. A bundle holds a guest's
+    definition, UEFI variables and TPM state, and a set has one bundle for each guest.
 
     All work on the files runs in one queue, so each step sees the results of the earlier ones.
     """
@@ -95,7 +97,8 @@ class Copies:
         return Holding(self.latest, str(zlib.crc32(repr(stamps).encode()))) if stamps else Holding()
 
     async def is_latest_newer(self, committed: str, guests: Collection[str]) -> bool:
-        """Return whether this host's latest set can replace the set with the digest `committed`.
+        """Return whether the set of bundles that this host has last packed or fetched can replace
+        the set that the cluster has committed, whose digest is `committed`.
 
         Both sets must be on this host. The latest must have exactly `guests`, and none of its
         bundles may be older than the same guest's bundle in the committed set.
@@ -115,11 +118,13 @@ class Copies:
         taken: Collection[str] = (),
         leaving: Collection[str] = (),
     ) -> str:
-        """Pack the files of `guests` into a set, store the set, and return its digest.
+        """Pack the definition, UEFI variables and TPM state of each of `guests` into a bundle,
+        store the bundles as a set, and return the set's digest. `epoch` is from `stamp_epoch`.
 
         A guest whose files on this host are not current keeps its bundle from the set `basis`,
-        unless the guest is in `taken`. The guests in `leaving`, which a change drops, also keep
-        their bundles, since the change may be undone.
+        unless it is in `taken`, the guests whose files a command takes from this host. The guests
+        in `leaving`, which are being removed from the group, also keep their bundles, since the
+        removal may be undone.
         """
 
         def pack_one(guest: str, earlier: BundleSet, latest: BundleSet) -> Bundle:
@@ -161,8 +166,9 @@ class Copies:
         return await self.in_thread(partial(encode, bundle))
 
     async def take(self, reply: Any, fetch: Fetch) -> Offer:
-        """Parse another host's offer, and fetch and store each bundle that this host lacks or has
-        in an older version. Return the offer."""
+        """Parse `reply` as another host's offer, which lists the versions of its guests' bundles.
+        Fetch and store each bundle that this host lacks or has in an older version. Return the
+        offer."""
         offer = from_json(Offer, reply, "offer", strict=False)
         if len(offer.sets) > SETS_MAX or any(len(one.bundles) > BUNDLES_MAX for one in offer.sets):
             raise GuestError("its offer of definitions is too large")

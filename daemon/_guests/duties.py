@@ -29,14 +29,16 @@ log = logging.getLogger("mdcluster.daemon")
 
 
 class GuestKeeper(Protocol):
-    """The methods of a `Run` that save its guests' state, for the daemon and the next agent."""
+    """The methods with which the failover agent saves its record of a group and its guests, for the
+    daemon to read and for a restarted agent to continue from. `Run` implements them."""
 
     progress: Progress
 
     def note_guests(self, guests: tuple[GuestProgress, ...]) -> None: ...
 
     def record(self, **changes: Any) -> None:
-        """Change the progress, and raise `PartError` unless it is saved."""
+        """Set these fields of `progress`, the agent's record of the group, and save it. Raise
+        `PartError` if it cannot be saved."""
 
 
 class Duties:
@@ -53,9 +55,11 @@ class Duties:
 
     @property
     def assignment(self) -> Assignment:
-        """The turn, duty and peer of the group's latest order, or `SHARE` if there is no order.
+        """This host's task in a live migration, from the daemon's latest order for the group.
 
-        The plan is read anew each time, since a step can take minutes.
+        It has a duty (such as to send or receive the guests), the turn that numbers that duty, and
+        the peer. Without an order, the duty is `SHARE`: to keep the guests and start none. The
+        orders are read anew each time, since a step can take minutes.
         """
         job = self._keeper.progress.job
         orders = (one for one in self._host.mailbox.plan().jobs if one[:2] == job[:2])
@@ -76,10 +80,12 @@ class Duties:
             self._keeper.record(duty=changed)
 
     async def end_earlier(self, assignment: Assignment) -> None:
-        """Clean up after the duties that came before `assignment`.
+        """Clean up after this host's earlier tasks in a live migration, before it begins
+        `assignment`.
 
-        Settle an interrupted migration. Withdraw the permits, and kill the unresumed copies, that
-        the new duty does not allow. Raise `VirshError` if libvirt prevents that.
+        Settle an interrupted migration. As far as the new task requires, withdraw the permits with
+        which libvirt's hook lets guests start or arrive, and kill the arrived guests that were
+        never resumed. Raise `VirshError` if libvirt prevents that.
         """
         if assignment.duty is not Duty.ALONE:
             self._permits.withdraw(self._guests, Mark.MAY_START)
@@ -93,7 +99,8 @@ class Duties:
             await self._kill_arrivals()
 
     async def carry_out(self, assignment: Assignment) -> None:
-        """Carry out the assignment's duty, and then confirm its turn.
+        """Do this host's task in a live migration, such as to send or admit the guests. Then save
+        the task's number (`assignment.turn`), which tells the writer that it is done.
 
         For `SEND`, this returns only when the guests have left, or the sending has failed or been
         called off.
@@ -177,8 +184,8 @@ class Duties:
     def _end_transfer(self, result: Result, assignment: Assignment) -> None:
         """Record the result of one guest's migration, and forget the guest if it has left.
 
-        A failure to send also confirms the turn in the same write, so that no later agent tries
-        again in that turn.
+        A failure to send also marks the task (`assignment`) as ended in the same write, so that a
+        restarted agent does not try it again.
         """
         guest = self._saved.guest
         if result.place is Place.THERE:

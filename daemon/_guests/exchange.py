@@ -55,8 +55,8 @@ NEEDS_KEYS: Final = "guests are copied only over links with keys; see mdclusterd
 
 @dataclass(slots=True)
 class _Start:
-    """This host's data for starting a group's guests, from the last epoch in which it was ordered
-    to run them."""
+    """The guests to leave off, and the choice of bundles to start from, for the latest period
+    (`epoch`) in which this host was ordered to run a group's guests."""
 
     epoch: int
     off: tuple[str, ...]
@@ -103,7 +103,8 @@ class Exchange:
         calls.methods["guests_bundle"] = self._on_bundle
 
     def start_if_needed(self) -> None:
-        """Start the periodic exchange, unless this host has neither guests nor stored bundles."""
+        """Start the periodic copying of guests' definitions and state between the hosts, unless
+        this host has neither guests nor stored copies."""
         if self._task is None and (self._has_leftovers or self._replicas or self.groups()):
             self._task = start_monitor("exchange of guests", self._run)
 
@@ -158,8 +159,12 @@ class Exchange:
         return known
 
     def _may_be_arriving(self, group: str, guest: str) -> bool:
-        """Return whether the agent admits the group's guests by live migration, and has not seen
-        this guest run here. This host can become the owner before the agent kills such a copy."""
+        """Return whether a QEMU of `guest` here may be an incoming live migration that never
+        resumed.
+
+        That is so if the failover agent admits the group's guests, and has not seen this one run
+        here. This host can become the owner before the agent kills such a QEMU.
+        """
         return any(
             run.duty.is_admitting and not any(x.name == guest and x.has_run for x in run.guests)
             for run in self._mailbox.report().runs
@@ -170,10 +175,11 @@ class Exchange:
         return self._replica(group).copies
 
     def basis(self, group: Group) -> str:
-        """Return the digest of the set of bundles from which this host starts the group's guests.
+        """Return the digest of the set of bundles (definitions, UEFI variables and TPM state) from
+        which this host starts the group's guests.
 
-        That is the committed set, unless this host is the owner and has found a newer set that the
-        former owner had no time to commit.
+        That is the set named in the cluster's state, unless this host is the owner and has found a
+        newer set that the former owner had no time to commit.
         """
         start = self._replica(group.key).start
         is_ours = start and group.ownership and start.epoch == group.ownership.epoch
@@ -207,20 +213,20 @@ class Exchange:
         )
 
     def definitions(self, group: str, guests: tuple[str, ...]) -> str:
-        """Return the digest of the guests' definitions that the writer should commit for the group,
-        or '' to keep the committed digest.
+        """Return the digest of the guests' definitions that the writer should commit to the
+        cluster's state for the group, or '' to keep the committed digest.
 
-        There is a digest once this host has packed exactly `guests`, and the connected standbys
-        have fetched those bundles or the wait for them has ended.
+        There is a digest once this host has packed the files of exactly `guests` for copying, and
+        the connected standbys have fetched them or the wait for them has ended.
         """
         replica = self._replicas.get(group)
         return replica.reported if replica and guests and replica.packed == guests else ""
 
     def problems(self, group: Group) -> tuple[str, ...]:
         """Return why a takeover of the group's guests by this host would fail or use old files, as
-        far as its bundles and the owner's last offer show.
+        far as its copies of those files and the owner's last reply show.
 
-        On the owner itself, return only the error of its last round of packing, if any.
+        On the owner itself, return only the error of its last attempt to pack the files, if any.
         """
         replica = self._replica(group.key)
         cause = f": {replica.error}" if replica.error else ""
@@ -321,10 +327,11 @@ class Exchange:
             self._on_change()
 
     async def _fetch_last(self, group: Group, committed: str) -> None:
-        """Fetch the newest bundles before a start, since this host may have been down for long.
+        """Fetch the newest copies of the guests' files before a start, since this host may have
+        been down for long.
 
-        Ask the former owner first. If that fails, ask the other candidates, which may have received
-        later bundles than this host.
+        Ask the former owner first. If that fails, ask the other candidates for the set with the
+        digest `committed`, of which they may have later versions than this host.
         """
         for node in self._former_owner(group):
             with suppress(MdclusterError):
@@ -335,8 +342,8 @@ class Exchange:
                 await self.fetch(group.key, node, committed)
 
     async def hand_over(self, keys: Container[str]) -> None:
-        """Pack the stopped groups in `keys` once more, and wait briefly until the standbys have
-        fetched the new bundles."""
+        """Pack the guests' definitions, UEFI variables and TPM state once more for the stopped
+        groups in `keys`, and wait briefly until the standbys have fetched them."""
         with suppress(MdclusterError, TimeoutError):
             async with asyncio.timeout(HAND_OVER_S):
                 for group in (one for one in self.groups() if one.key in keys):
@@ -355,7 +362,8 @@ class Exchange:
         return any(holders.get(node) != holding for node in self._peers(self._candidates(group)))
 
     async def find_set(self, group: Group) -> None:
-        """If the committed set is missing here, fetch it from any voter that has it."""
+        """If this host lacks the set of guests' bundles that the cluster's state names for the
+        group, fetch it from any voter that has it."""
         replica = self._replica(group.key)
         for node in self._peers(self._node.stable_state.cluster.voters):
             if not await replica.copies.bundles(group.definitions):
@@ -366,9 +374,11 @@ class Exchange:
     # --- the remote calls ----------------------------------------------------------------------
 
     async def fetch(self, group: str, node: NodeId, digest: str = "") -> Offer:
-        """Fetch from `node` the newer bundles of the set `digest`, and return the node's offer.
+        """Fetch from `node` the guests' bundles of the set `digest` that are missing or older here.
+        Return the node's offer, which lists the versions that it has.
 
-        Without a digest, fetch those of the node's committed and latest sets.
+        Without a digest, fetch the set that the cluster has committed, and the one that the node
+        has last packed or fetched.
         """
         if not self.has_keys:
             raise GuestError(NEEDS_KEYS)
@@ -418,9 +428,9 @@ class Exchange:
         return group.former_owner == self._node.config.name
 
     async def _owners_problems(self, group: Group, replica: _Replica) -> tuple[str, ...]:
-        """Return the problems that a standby cannot see in its bundles: the error of this owner's
-        last round of packing, and the faults of the running guests' disks that would break a
-        takeover. Hot-plugged disks are checked too."""
+        """Return the problems that a standby cannot see in its copies of the guests' files: the
+        error of this owner's last attempt to pack them, and the faults of the running guests' disks
+        that would break a takeover. Hot-plugged disks are checked too."""
         spec, files = self._spec_of(group.config.services), replica.copies.files
 
         def of_live_disks() -> list[str]:

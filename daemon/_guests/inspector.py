@@ -142,8 +142,8 @@ class Inspector:
     ) -> dict[str, int]:
         """Return the memory in KiB of each guest that this host would take over if `host` died.
 
-        These are `domains`, and the guests of the other groups on `host`. Guests that are shut down
-        are left out.
+        These are `domains`, which belong to the group `key`, and the guests of the other groups on
+        `host`. Guests that are shut down are left out.
         """
         domains, off = [*domains], set[str]()
         for group in self._exchange.groups():
@@ -166,7 +166,8 @@ class Inspector:
     async def _on_arrival_check(self, _: NodeId, key: str) -> str:
         """Return why the guests of the group `key` could not migrate to this host, or ''.
 
-        Only two obstacles are checked: `[failover] start_program`, and a lack of memory.
+        Only two obstacles are checked: a lack of memory, and a `[failover] start_program`, which
+        cannot run on two hosts at once.
         """
         if (group := group_of(self._node.stable_state.cluster, key)) is None:
             return ""
@@ -178,10 +179,11 @@ class Inspector:
         return await copies.in_thread(partial(memory.shortfall, copies.files, wanted))
 
     async def _on_prepare(self, caller: NodeId, argument: str) -> Prepared:
-        """Have each candidate check the guests of the `Draft` in `argument`.
+        """Have each candidate check the guests in the settings that `--failover` is about to
+        propose. `argument` has those settings, as a `Draft` in JSON.
 
-        If the draft names no set of definitions, its source node packs the guests first. Return the
-        set's digest, and each candidate's problems.
+        If the draft names no set of definitions, the node on which the new guests are defined first
+        packs their files into one. Return the set's digest, and each candidate's problems.
         """
         if caller != self._node.env.me.node:
             raise GuestError("only its own commands may ask for that")
@@ -224,7 +226,8 @@ class Inspector:
         return draft
 
     async def _on_pack(self, caller: NodeId, token: str) -> str:
-        """Pack the guests of the caller's draft on this host, and return the digest of the set.
+        """Pack this host's files of the guests that `--failover` is about to propose into a set of
+        bundles, and return the set's digest. `token` names the proposed settings on `caller`.
 
         A guest that already belongs to the group may have run elsewhere since. So it keeps its
         bundle, unless its files here are current.

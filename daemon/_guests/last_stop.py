@@ -11,7 +11,8 @@ _INTENDED: Final = (b"shutdown", b"destroyed", b"saved")
 
 
 def was_intended(log: Path) -> bool:
-    """Return whether the log ends with a stop on purpose. This blocks, and may raise OSError."""
+    """Return whether libvirt's log of a guest ends with a stop on purpose: a shutdown, a destroy or
+    a save. This blocks, and may raise OSError."""
     with log.open("rb") as file:
         file.seek(max(os.fstat(file.fileno()).st_size - _TAIL_BYTES, 0))
         reasons = _EVENT.findall(file.read(_TAIL_BYTES))

@@ -42,18 +42,21 @@ class _Reading(NamedTuple):
 
 
 class Packer:
-    """Packs one group's guests. It reads a guest's files again only if they have changed."""
+    """Packs the definition, UEFI variables and TPM state of each of a group's guests into a bundle.
+    It reads a guest's files again only if they have changed."""
 
     def __init__(self, files: LibvirtFiles, store: Store) -> None:
         self._files, self._store = files, store
         self._readings: dict[str, _Reading] = {}
 
     def pack(self, guest: str, stored: Bundle | None, epoch: int, *, is_home: bool) -> Bundle:
-        """Return a bundle of the guest's files on this host, or `stored` if that is up to date.
+        """Return a bundle of the guest's definition, UEFI variables and TPM state on this host, or
+        `stored` if that is up to date.
 
         The files count only if `is_home` is set, or if they are at least as new as `stored`. They
         make a new bundle if they differ from `stored`, or if `is_home` is set and `stored` is from
-        before `epoch`. The caller must store the result.
+        before `epoch` (see `stamp_epoch`). The caller must store the result. Raise `GuestError` if
+        there are neither such files nor a stored bundle.
 
         `is_home` says that the guest runs here, or that a command takes its files from this host.
         """

@@ -61,7 +61,8 @@ class Guests(Part):
     def __init__(
         self, host: Host, commands: Commands, keeper: GuestKeeper, guests: Sequence[str]
     ) -> None:
-        """`guests` are all of the group's, or those that a change adds or drops."""
+        """`guests` are all of the group's, or those that a change of its settings adds or drops.
+        `keeper` saves their state."""
         self._host, self._commands, self._keeper, self._guests = host, commands, keeper, guests
         setup = keeper.progress.setup
         self._files = libvirt_files(host, setup)
@@ -89,9 +90,11 @@ class Guests(Part):
         self._keeper.note_guests((*(self._known | {guest: after}).values(),))
 
     def _order(self) -> GuestOrder | None:
-        """Return the daemon's `GuestOrder` for this run.
+        """Return the daemon's order that says from which stored definitions the guests start this
+        time, and which of them stay off.
 
-        The result is None until the daemon has tried to fetch the former owner's last bundles.
+        The result is None until the daemon has tried to fetch the guests' last files from the
+        former owner.
         """
         job, orders = self._keeper.progress.job, self._host.mailbox.plan().guest_orders
         return next((x for x in orders if (x.group, x.epoch) == (job.group, job.epoch)), None)
@@ -106,7 +109,8 @@ class Guests(Part):
     # --- running -----------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Wait briefly for the daemon's `GuestOrder`, without starting a guest.
+        """Wait briefly until the daemon says from which stored definitions the guests start,
+        without starting a guest.
 
         `is_up` starts the guests, and also restarts them after a crash.
         """
@@ -140,10 +144,11 @@ class Guests(Part):
         return True
 
     async def _share(self, assignment: Assignment) -> bool:
-        """Watch the guests on this host during a migration, and carry out the assignment's duty.
+        """Watch the guests on this host during a live migration, and do this host's task in it
+        (`assignment`), such as to send or admit them.
 
-        A guest that crashes is not restarted until this host is the only holder again. Return False
-        if a guest has ended while the host is shutting down.
+        A guest that crashes is not restarted until this host alone has the arrays again. Return
+        False if a guest has ended while the host is shutting down.
         """
         states = await self._virsh.states()
         self.step = self.outage = ""
@@ -159,10 +164,11 @@ class Guests(Part):
         return True
 
     def _align_notes(self, off: Sequence[str]) -> None:
-        """Add a `GuestProgress` for each new guest, and remove those of the dropped guests.
+        """Add a saved record for each guest that is new to the group, and remove the records of the
+        guests that have been dropped from it.
 
-        A new guest in `off` stays shut down. The dropped guests are kept until the change has
-        ended, since it may be undone.
+        A new guest in `off` stays shut down. The dropped guests are kept until the change of the
+        group's settings has ended, since it may be undone.
         """
         known, listed = self._known, self._keeper.progress.job.spec.guests
         for guest in self._guests:
@@ -201,7 +207,8 @@ class Guests(Part):
     async def _tend(
         self, guest: str, conditions: Mapping[str, Condition], order: GuestOrder | None
     ) -> bool:
-        """Record one guest's condition, and start or restart the guest if that is due.
+        """Record the condition that libvirt reports for one guest, and start or restart the guest
+        if that is due. `order` names the definitions to start from; without it, nothing starts.
 
         Return False if the guest has ended while the host is shutting down.
         """
@@ -268,7 +275,8 @@ class Guests(Part):
         self._note(guest, state=GuestState.RUNNING, detail="", is_starting=False)
 
     async def _prepare(self, guest: str, order: GuestOrder) -> Bundle:
-        """Restore the guest's files and definition from its bundle, unless they are current here.
+        """Restore the guest's definition, UEFI variables and TPM state from its bundle in the set
+        that `order` names, unless they are current here.
 
         Then let libvirt's hook admit the guest's start, and return the bundle.
         """
@@ -316,8 +324,8 @@ class Guests(Part):
     # --- stopping ----------------------------------------------------------------------------
 
     async def drop(self) -> None:
-        """Shut down the guests that a change drops. A guest that ignores the request is killed
-        early enough for the change to end within its timeout."""
+        """Shut down the guests that a change of the group's settings removes. A guest that ignores
+        the request is killed early enough for the change to end within the failover's timeout."""
         self._permits.revoke(self._guests)
         timeout_ms = self._keeper.progress.setup.timeout_ms
         with suppress(TimeoutError):

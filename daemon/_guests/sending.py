@@ -48,8 +48,9 @@ class Place(Enum):
 class Result(NamedTuple):
     """The outcome of one guest's migration.
 
-    With `HERE`, `error` says why the migration has failed, and is '' if it was called off. With
-    `THERE`, `error` says why the guest could not be resumed, and is '' if it was resumed.
+    With `HERE`, `error` says why the migration has failed. It is '' if the migration was called
+    off, or if the result is from `Transfer.recover`, which does not know the cause. With `THERE`,
+    `error` says why the guest could not be resumed, and is '' if it was resumed.
     """
 
     place: Place
