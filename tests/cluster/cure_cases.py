@@ -202,14 +202,9 @@ def a_daemon_does_not_start(admin):
     assert exit_code() == 3
     shutil.rmtree(daemon.state_dir)
     daemon.start()
-
-    def seen_by_a():
-        """Ignore reports from node b, which may reconnect first. Node a must itself hear node c."""
-        return "vote" in [
-            one["cause"] for one in json.loads(admin("a", "--why", "--json"))["waiting"]
-        ]
-
-    admin.cluster.until(seen_by_a, "a names the missing vote")
+    # Node b may hear the new identity first, and a's --why would then show b's report.
+    identity = admin.cluster.until(lambda: daemon.status().node_uuid, "c answers")
+    admin.cluster["a"].until_event("node_up", node=identity)
     admin.cure("a", "vote")
 
 
