@@ -23,7 +23,7 @@ def activations(group: Group, services: Services, states: list[ArrayState]) -> l
 def interruptions(
     old: Services, new: Services, found: Stack, names: layout.ArrayNames
 ) -> Iterator[str]:
-    """Yield a sentence for each thing that the change would stop or restart."""
+    """Yield sentences that say what the change would stop, restart, unmount or remove."""
     before, after = layout.table_of(old, names), layout.table_of(new, names)
     there = layout.table_of(found.services({x: names[x] for x in new.arrays}), names)
     present = {
