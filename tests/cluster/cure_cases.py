@@ -201,10 +201,15 @@ def a_daemon_does_not_start(admin):
     (daemon.state_dir / "journal").write_bytes(b"damaged" * 1000)
     assert exit_code() == 3
     shutil.rmtree(daemon.state_dir)
-    daemon.start()
+
+    def connections():
+        lines = admin.cluster["a"].log_lines
+        return sum((line["event"], line.get("name")) == ("node_up", daemon.name) for line in lines)
+
     # Node b may hear the new identity first, and a's --why would then show b's report.
-    identity = admin.cluster.until(lambda: daemon.status().node_uuid, "c answers")
-    admin.cluster["a"].until_event("node_up", node=identity)
+    before = connections()
+    daemon.start()
+    admin.cluster.until(lambda: connections() > before, "a hears the new identity")
     admin.cure("a", "vote")
 
 
