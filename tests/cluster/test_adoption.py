@@ -7,10 +7,13 @@ import shutil
 import subprocess
 import sys
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
+from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES, Nonce, encode_nonce, new_nonce_value
 from mdcluster.metadata import superblock as sb
 from tests import plain_images
 from tests.blocks import BLOCK_BYTES, scattered_blocks
@@ -181,10 +184,15 @@ def commit_after_overwrite(cluster, words, contents):
     return other
 
 
-def test_a_late_add_writes_nothing_to_a_disk_that_is_in_other_use(tmp_path):
+@pytest.mark.parametrize("use", ["data", pytest.param("another claim", marks=EXTENDED)])
+def test_a_late_add_writes_nothing_to_a_disk_that_is_in_other_use(tmp_path, use):
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         disk, new, theirs = cluster.image("old", 16), cluster.image("new", 16), b"U" * (16 << 20)
+        if use == "another claim":
+            start = theirs[:NONCE_OFFSET_BYTES]
+            start += encode_nonce(Nonce(uuid4(), uuid4(), new_nonce_value(start)))
+            theirs = start + theirs[len(start) :]
         create = ("--create", "data", "-l1", "-n2", "--run", str(disk), "missing")
         assert_succeeded(mdcadm(cluster, "a", *create))
         cluster.until_running("data", NAMES)
@@ -196,7 +204,7 @@ def test_a_late_add_writes_nothing_to_a_disk_that_is_in_other_use(tmp_path):
             cluster.until(lambda: "faulty" in detail().stdout, "the new member has failed")
             load.await_progress(users)
         cluster.until_running("data", NAMES)
-        assert set(new.read_bytes()) == set(theirs)
+        assert sha256(new.read_bytes()).digest() == sha256(theirs).digest()
 
 
 @EXTENDED

@@ -13,6 +13,7 @@ from mdcluster.core.model.reasons import Reason
 from mdcluster.core.rules._copies import survivors, views
 from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
 from mdcluster.md._interface import Driver
+from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write, judge_metadata
 from mdcluster.members.members import MemberDisks
 from mdcluster.metadata.device import DeviceReader
@@ -36,8 +37,10 @@ class CopyChecks:
 
         async def check(member: Member, path: str) -> ForeignWrite | None:
             least = views.version_to_find(state, member, commit, on_members)
-            found = await self._find_foreign_write(state, member, path, least)
-            if found is None or found.kind is not ForeignWriteKind.OLD_COPY:
+            expected = ExpectedMetadata(state.uuid, member.device, least, None)
+            read = partial(judge_metadata, path, expected)
+            found = await self.disks.workers.run(path, self.disks.registry.deadline_ms, read)
+            if not isinstance(found, ForeignWrite) or found.kind is not ForeignWriteKind.OLD_COPY:
                 return None
             cause = f"{path} is an old copy, without the writer's commit (events {least.events})"
             return ForeignWrite(found.kind, f"{cause}; {views.REMAP_ADVICE}")
@@ -70,19 +73,12 @@ class CopyChecks:
         new = [one for one in members if one.device not in opened]
         paths = await self.disks.paths_of(state) if new else {}
         found = [(one, paths[one.device]) for one in new if one.device in paths]
+        run, deadline_ms = self.disks.workers.run, self.disks.registry.deadline_ms
         writes = await asyncio.gather(
-            *(self._find_foreign_write(state, one, path, ZERO_VERSION) for one, path in found)
+            *(run(path, deadline_ms, partial(_find_other_use, path, state, m)) for m, path in found)
         )
         pairs = zip(found, writes, strict=True)
         return {one.device: (path, write) for (one, path), write in pairs if write}
-
-    async def _find_foreign_write(
-        self, state: ArrayState, member: Member, path: str, least: CommitVersion
-    ) -> ForeignWrite | None:
-        expected = ExpectedMetadata(state.uuid, member.device, least, None)
-        read = partial(judge_metadata, path, expected)
-        found = await self.disks.workers.run(path, self.disks.registry.deadline_ms, read)
-        return found if isinstance(found, ForeignWrite) else None
 
     async def target_refusal(self, array: ArrayId, paths: Mapping[DeviceId, str]) -> Reason | None:
         """Read the sources, if one of the disks to be overwritten has older data of the array.
@@ -127,6 +123,16 @@ class CopyChecks:
                     f"{path} (data)", self.disks.registry.deadline_ms, read
                 )
         return Finding.UNREACHABLE
+
+
+def _find_other_use(path: str, state: ArrayState, member: Member) -> ForeignWrite | None:
+    found = judge_metadata(path, ExpectedMetadata(state.uuid, member.device, ZERO_VERSION, None))
+    if found is not None:
+        return found if isinstance(found, ForeignWrite) else None
+    seen = scan_device(path, probe=False)
+    if seen.is_claimed and seen.nonce and str(seen.nonce.device) != member.device:
+        return ForeignWrite(ForeignWriteKind.WIPED, f"{path} was claimed by another command")
+    return None
 
 
 def _read_source(

@@ -94,7 +94,7 @@ class HeaderPoller:
         was_used = health_sampler.was_used if health_sampler else lambda _array: False
         self._schedule = PollSchedule(POLL_S, ARRAYS_PER_POLL, was_used)
         self._slow_arrays: set[ArrayId] = set()  # an earlier poll still waits for their members
-        self._overwritten_arrays: set[ArrayId] = set()  # as last reported to `on_foreign_writes`
+        self._overwritten_arrays: dict[ArrayId, _ForeignWrites] = {}  # as last reported
         self._loop = asyncio.get_running_loop()
         ownership.on_write_refused = self._report_adopted_soon
 
@@ -167,11 +167,18 @@ class HeaderPoller:
         self._report_overwritten(array, results.overwritten)
         return results
 
+    def report_unopened(self, array: ArrayId, found: _ForeignWrites) -> None:
+        """Add findings on members that md has not opened, until the array's next poll."""
+        self._report_overwritten(array, self._overwritten_arrays.get(array, {}) | found)
+
     def _report_overwritten(self, array: ArrayId, found: _ForeignWrites) -> None:
         if found or array in self._overwritten_arrays:
             self.on_foreign_writes(array, dict(found))
             self.on_overwritten(array, {device: one.text for device, one in found.items()})
-        (self._overwritten_arrays.add if found else self._overwritten_arrays.discard)(array)
+        if found:
+            self._overwritten_arrays[array] = dict(found)
+        else:
+            self._overwritten_arrays.pop(array, None)
 
     def _members(self, array: ArrayId, results: _PollResults) -> Iterator[_PolledMember]:
         expected, opened = self.expected_metadata(array), self._driver.in_use_by(array)

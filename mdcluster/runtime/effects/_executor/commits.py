@@ -104,7 +104,7 @@ class CommitEffects:
         if refusal := await self._copy_checks.first_start_refusal(state):
             raise WrongDeviceError(refusal)
         if targets := await self._copy_checks.find_unclaimed_targets(state):
-            self._ownership.on_overwritten(state.uuid, targets)
+            self._ownership.report_unopened(state.uuid, targets)
             raise WrongDeviceError("; ".join(one.text for one in targets.values()))
 
     async def _leave(self, effect: effects.LeaveArray) -> None:

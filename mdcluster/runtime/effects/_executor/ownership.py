@@ -30,7 +30,7 @@ class OwnershipGuard:
         self._adopted_elsewhere: set[ArrayId] = set()
         if header_poller is not None:
             header_poller.on_adopted = self.on_adopted
-            header_poller.on_foreign_writes = self.on_overwritten
+            header_poller.on_foreign_writes = self._on_overwritten
             header_poller.on_polled = self._count_writes
             run.put(("ownership",), header_poller.poll)
             driver.check_sources_with(header_poller.find_foreign_write)
@@ -77,7 +77,11 @@ class OwnershipGuard:
             self._queue_suspend_array(array)
         self._run.feed(events.AdoptedElsewhere(array, why))
 
-    def on_overwritten(self, array: ArrayId, found: dict[DeviceId, ForeignWrite]) -> None:
+    def report_unopened(self, array: ArrayId, found: dict[DeviceId, ForeignWrite]) -> None:
+        if self._header_poller is not None:
+            self._header_poller.report_unopened(array, found)
+
+    def _on_overwritten(self, array: ArrayId, found: dict[DeviceId, ForeignWrite]) -> None:
         texts = tuple((device, found[device].text) for device in sorted(found))
         kinds = tuple((device, found[device].kind) for device in sorted(found))
         self._run.feed(events.MembersOverwritten(array, texts, kinds))
