@@ -10,6 +10,7 @@ wait times out, the error includes the daemons' logs.
 
 import json
 import os
+import re
 import select
 import signal
 import socket
@@ -265,8 +266,8 @@ class Cluster:
         for daemon in self.daemons.values():
             daemon.kill_if_alive()
         if kind is None:  # A monitor starts again after a crash, so nothing else would notice one.
-            lines = (line for daemon in self.daemons.values() for line in daemon.log_lines)
-            crashes = [line for line in lines if "has crashed" in str(line.get("text"))]
+            logs = "\n".join(daemon.log(sys.maxsize) for daemon in self.daemons.values())
+            crashes = re.findall(r"the task .* has crashed.*", logs)
             assert not crashes, crashes[0]
 
     @property
