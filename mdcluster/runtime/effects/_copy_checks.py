@@ -71,7 +71,9 @@ class CopyChecks:
         for each that has neither the array's superblock nor a nonce."""
         opened = self.driver.in_use_by(state.uuid)
         new = [one for one in members if one.device not in opened]
-        paths = await self.disks.paths_of(state) if new else {}
+        if not new:
+            return {}
+        paths = await self.disks.paths_of(state)
         found = [(one, paths[one.device]) for one in new if one.device in paths]
         run, deadline_ms = self.disks.workers.run, self.disks.registry.deadline_ms
         writes = await asyncio.gather(

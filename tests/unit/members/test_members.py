@@ -4,8 +4,10 @@ import asyncio
 import os
 import shutil
 import threading
+import time
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -875,8 +877,11 @@ async def test_a_hanging_device_delays_only_itself(
     try:
         writing = asyncio.create_task(host.members.write_superblocks(entry(state, 4)))
         await wait_until(lambda: begun == set(pair) and host.members.workers.running_calls == 1)
-        skip_time(LIMIT_S)
-        written, failed = await writing
+        with monkeypatch.context() as patch:  # A device's deadline has a clock of its own.
+            later = SimpleNamespace(monotonic=lambda: time.monotonic() + LIMIT_S)
+            patch.setattr("mdcluster.workers.time", later)
+            skip_time(LIMIT_S)
+            written, failed = await writing
         assert written == (kit.device(0),)
         assert f"no answer within {LIMIT_MS} ms" in failed[0][1]
         written, failed = await host.members.write_superblocks(entry(state, 6))

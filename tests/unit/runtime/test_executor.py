@@ -137,6 +137,9 @@ class FakeDriver(WithoutKernel):
 
     def pass_over(self, array, devices): ...
 
+    def in_use_by(self, array):
+        return {}
+
     def write_count(self, array):
         return None
 
@@ -160,6 +163,9 @@ class FakeMembers:
 
     def state(self, array: ArrayId) -> ArrayState:
         return STATE
+
+    def version_on_members(self, array):
+        return CommitVersion(1, 2)
 
     def __getattr__(self, name: str) -> object:
         async def call(*args: object, **keywords: object) -> None:
