@@ -36,7 +36,7 @@ def unclaimed_refusal(state: ArrayState, paths: Mapping[DeviceId, str]) -> Hint:
     """Refuse to start a new array on disks that may have been put to another use meanwhile."""
     cause = (
         f"cannot start the array, because the cluster lost its claim to "
-        f"{' and '.join(paths.values())} during an interrupted --create or --adopt; "
+        f"{' and '.join(paths.values())} during an interrupted creation or adoption; "
     )
     if survives_without(state, *paths):
         return Hint(cause, "to start it degraded, run ", mdcadm(state.name, "--fail", *paths))
