@@ -58,10 +58,11 @@ class Assembler:
         state = effect.entry.state
         if host.incarnation not in getattr(state, "running", ()) or state.uuid in host.md.arrays:
             return ""
-        is_new = host.core.stable_state.version_on_members(state.uuid) == ZERO_VERSION
-        disks = self._unclaimed_disks(state) if is_new else ()
+        disks = self._unclaimed_disks(state)
         paths = {disk.device: disk.path for disk in disks if disk.is_readable_by(host.index)}
-        return views.unclaimed_refusal(state, paths) if paths else ""
+        if not paths or host.core.stable_state.version_on_members(state.uuid) != ZERO_VERSION:
+            return ""
+        return views.unclaimed_refusal(state, paths)
 
     def _unclaimed_disks(self, state):
         disks = (self.world.disk_of(member.device) for member in state.writable)
