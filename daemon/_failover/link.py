@@ -286,6 +286,7 @@ class AgentLink:
             writer.write(b"\n")
             while await reader.read(4096):
                 self._agent, self._report = writer, self._mailbox.report()
+                self._bundles.on_report(self._report)
                 self._agent_error = ""
                 if not self._is_connected.is_set():
                     self._is_connected.set()

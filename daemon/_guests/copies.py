@@ -131,11 +131,7 @@ class Copies:
             stored, own = earlier.get(guest), latest.get(guest)
             if own and is_applied(self._store.applied(guest), own):
                 stored = own if stored is None or stored.stamp < own.stamp else stored
-            is_home = guest in taken or self._runs_here(guest)
-            try:
-                return self._packer.pack(guest, stored, epoch, is_home=is_home)
-            except GuestError as error:
-                raise GuestError(f"cannot copy the guest {guest}: {error}") from None
+            return self._pack_guest(guest, stored, epoch, is_taken=guest in taken)
 
         def pack_all() -> str:
             earlier, latest = self._store.bundles(basis), self._store.bundles(self.latest)
@@ -144,13 +140,42 @@ class Copies:
 
         return await self.in_thread(pack_all)
 
-    def _runs_here(self, guest: str) -> bool:
-        """Return whether the guest has a QEMU on this host that has executed the guest's code.
+    async def pack_shared(
+        self, guests: Sequence[str], digests: Sequence[str], epoch: int, taken: Collection[str] = ()
+    ) -> str:
+        """Do the same as `pack` on either of the two hosts of a live migration.
 
-        Until an arriving copy is resumed, its files may be blank, or left from an earlier run.
+        Each host has the current files of only some guests, among them those in `taken`. Every
+        other guest gets its newest bundle from the sets that `digests` names.
         """
+
+        def pack_one(guest: str, sets: Sequence[BundleSet]) -> Bundle:
+            known = (one[guest] for one in sets if guest in one)
+            stored = max(known, key=lambda one: one.stamp, default=None)
+            # A later epoch shows that the migration has ended. A QEMU that is still here is stale.
+            if stored and stored.stamp.epoch > epoch:
+                return stored
+            return self._pack_guest(guest, stored, epoch, is_taken=guest in taken)
+
+        def pack_all() -> str:
+            sets = [self._store.bundles(digest) for digest in digests]
+            return self._store.put({guest: pack_one(guest, sets) for guest in guests})
+
+        return await self.in_thread(pack_all)
+
+    def _pack_guest(
+        self, guest: str, stored: Bundle | None, epoch: int, *, is_taken: bool
+    ) -> Bundle:
+        # Until an arriving copy is resumed, its files may be blank, or left from an earlier run.
+        is_arriving = self._may_be_arriving(guest)
+        if stored and is_arriving and not is_taken:
+            return stored
         # QEMU is looked for last, because the agent stops admitting only after it has killed it.
-        return not self._may_be_arriving(guest) and find_qemu(self.files, guest) is not None
+        is_home = is_taken or (not is_arriving and find_qemu(self.files, guest) is not None)
+        try:
+            return self._packer.pack(guest, stored, epoch, is_home=is_home)
+        except GuestError as error:
+            raise GuestError(f"cannot copy the guest {guest}: {error}") from None
 
     async def offer(self, digests: Sequence[str]) -> tuple[OfferedSet, ...]:
         sets = {digest: await self.bundles(digest) for digest in digests}

@@ -3,13 +3,16 @@
 The owner packs them, and the other candidates keep asking it for changes. Bundles hold passwords
 and keys, so they travel only over links with keys, and only to voters.
 
+During a live migration, some guests run on the other host, the *peer*. The owner then keeps asking
+the peer for their bundles, and passes them on with its own.
+
 A changed definition makes a new set. The owner reports its digest for the commit only once the
 connected candidates have it, so that the owner's death in between leaves them able to start.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -24,7 +27,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.rules._failover import clipped, group_of
 from mdcluster.core.rules._failover_guests import has_guests
 from mdcluster.daemon._failover.launcher import Launcher
-from mdcluster.daemon._failover.records import GuestOrder, Hazard, Spec
+from mdcluster.daemon._failover.records import GuestOrder, Hazard, Report, Spec
 from mdcluster.daemon._guests.bundles import stamp_epoch
 from mdcluster.daemon._guests.checks import storage_problems
 from mdcluster.daemon._guests.copies import Copies, Holding, Offer
@@ -65,6 +68,7 @@ class _Start:
     is_ready: bool = False  # the attempt to fetch the former owner's last bundles has ended
     # A set that the former owner had no time to commit stands in for the committed one.
     stand_ins: dict[str, str] = field(default_factory=dict)
+    residents: tuple[str, ...] = ()  # the guests that have run here, and have not begun to leave
 
 
 @dataclass(slots=True)
@@ -198,11 +202,22 @@ class Exchange:
         if start and start.epoch == order.epoch and (is_shared or not start.is_shared):
             start.off, start.is_shared = order.off, is_shared
             return
-        state = self._node.stable_state.array(group.key)
-        epoch = stamp_epoch(state.last_join_epoch if state else 0, is_alone=not is_shared)
+        epoch = self._stamp_epoch(group, is_alone=not is_shared)
         replica.start, replica.packed = _Start(order.epoch, order.off, is_shared, epoch), ()
         work = self._prepare_start(group, replica.start, order.definitions)
         self._jobs[group.key, order.epoch] = start_job("last fetch of guests", work)
+
+    def on_report(self, report: Report) -> None:
+        """Remember which guests the agent has seen run here.
+
+        An arrived guest may stop before it is first packed. Then nothing else shows that its files
+        here are the current ones.
+        """
+        for run in report.runs:
+            replica = self._replicas.get(run.job.group)
+            if replica and replica.start and replica.start.epoch == run.job.epoch:
+                ran = (guest.name for guest in run.guests if guest.has_run)
+                replica.start.residents = tuple(name for name in ran if name != run.duty.guest)
 
     def orders(self) -> tuple[GuestOrder, ...]:
         starts = ((x, self._replica(x.key).start) for x in self.groups() if self.owns(x))
@@ -291,9 +306,10 @@ class Exchange:
     async def _pack_as_owner(self, group: Group, replica: _Replica) -> None:
         if not (replica.start and replica.start.is_ready):
             return
+        peers_sets = await self._fetch_from_peer(group)
         before, guests = (replica.copies.latest, replica.packed), group.config.services.guests
         reported, now_ms = replica.reported, boottime_ms()
-        digest = await self._pack(group)
+        digest = await self._pack(group, peers_sets)
         replica.packed, replica.fetched_ms = guests, now_ms
         if (digest, guests) != before:
             replica.packed_ms, replica.reported = now_ms, ""
@@ -304,12 +320,34 @@ class Exchange:
         if replica.reported != reported:
             self._on_change()
 
-    async def _pack(self, group: Group) -> str:
+    async def _fetch_from_peer(self, group: Group) -> list[str]:
+        """Fetch the bundles that the other host of a live migration has, and return the digests of
+        their sets. The result is empty if no such host answers."""
+        if not (group.migration and group.migration.holding):
+            return []
+        for node in self._peers([self._node.stable_state.cluster.voter(group.migration.peer.node)]):
+            with suppress(MdclusterError):  # This host's own guests must be packed all the same.
+                return [one.digest for one in (await self.fetch(group.key, node)).sets]
+        return []
+
+    async def _pack(self, group: Group, peers_sets: Sequence[str] = ()) -> str:
         copies, guests = self.copies(group.key), group.config.services.guests
         start = self._replica(group.key).start
-        epoch = start.stamp_epoch if start and self.owns(group) else 0
-        copies.latest = await copies.pack(guests, self.basis(group), epoch)
+        if start and start.is_shared:
+            # Both hosts use the epoch of the later one, since the guests may move either way.
+            if group.migration and (self.owns(group) or group.migration.peer.node == self._me):
+                start.stamp_epoch = max(start.stamp_epoch, self._stamp_epoch(group, is_alone=False))
+            digests = (self.basis(group), copies.latest, *peers_sets)
+            epoch, residents = start.stamp_epoch, start.residents
+            copies.latest = await copies.pack_shared(guests, digests, epoch, residents)
+        else:
+            epoch = start.stamp_epoch if start and self.owns(group) else 0
+            copies.latest = await copies.pack(guests, self.basis(group), epoch)
         return copies.latest
+
+    def _stamp_epoch(self, group: Group, *, is_alone: bool) -> int:
+        state = self._node.stable_state.array(group.key)
+        return stamp_epoch(state.last_join_epoch if state else 0, is_alone=is_alone)
 
     async def _prepare_start(self, group: Group, start: _Start, committed: str) -> None:
         copies = self.copies(group.key)
@@ -330,16 +368,19 @@ class Exchange:
         """Fetch the newest copies of the guests' files before a start, since this host may have
         been down for long.
 
-        Ask the former owner first. If that fails, ask the other candidates for the set with the
-        digest `committed`, of which they may have later versions than this host.
+        Ask the former owner for its latest set, and the other candidates for the set with the
+        digest `committed`. One of them may have run some of the guests during a live migration.
         """
-        for node in self._former_owner(group):
+        former_owner = self._former_owner(group)
+
+        async def ask(node: NodeId) -> None:
             with suppress(MdclusterError):
-                await self._follow(group, node)
-                return
-        for node in self._peers(self._candidates(group)):
-            with suppress(MdclusterError):
-                await self.fetch(group.key, node, committed)
+                if node in former_owner:
+                    await self._follow(group, node)
+                else:
+                    await self.fetch(group.key, node, committed)
+
+        await asyncio.gather(*map(ask, {*former_owner, *self._peers(self._candidates(group))}))
 
     async def hand_over(self, keys: Container[str]) -> None:
         """Pack the guests' definitions, UEFI variables and TPM state once more for the stopped
@@ -357,7 +398,8 @@ class Exchange:
         if group is None:
             return False
         # The record may still show this host's own run, although its services are down already.
-        if group.ownership and group.ownership.stage is Stage.RUNNING and not self.owns(group):
+        is_running = group.ownership is not None and group.ownership.stage is Stage.RUNNING
+        if is_running and not (self.owns(group) or self._was_peer(group)):
             return False
         return any(holders.get(node) != holding for node in self._peers(self._candidates(group)))
 
@@ -410,15 +452,21 @@ class Exchange:
     async def _on_offer(self, caller: NodeId, argument: str) -> Offer:
         key, wanted, held = self._admit(caller, argument)
         replica, group = self._replica(key), group_of(self._node.stable_state.cluster, key)
+        if group and (self._was_peer(group) or (self._is_last_home(group) and not wanted)):
+            with suppress(GuestError):  # No round packs what the guests have changed here.
+                await self._pack(group)
         if wanted or group is None:
             return Offer(await replica.copies.offer([wanted]))
         replica.holders[caller] = Holding(*held.split(".")[:2])
-        if self._is_last_home(group):
-            with suppress(GuestError):  # The guests have changed their state as they shut down.
-                await self._pack(group)
         latest = [replica.copies.latest] if replica.copies.latest != group.definitions else []
         sets = await replica.copies.offer([group.definitions, *latest])
         return Offer(sets, await self._owners_problems(group, replica) if self.owns(group) else ())
+
+    def _was_peer(self, group: Group) -> bool:
+        """Return whether this host is not the owner, and its present or latest part in the group
+        is that of the other host in a live migration."""
+        start = self._replica(group.key).start
+        return start is not None and start.is_shared and not self.owns(group)
 
     def _is_last_home(self, group: Group) -> bool:
         """Return whether this host owns the group and is stopping or releasing it. If this host is

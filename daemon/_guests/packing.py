@@ -55,8 +55,8 @@ class Packer:
 
         The files count only if `is_home` is set, or if they are at least as new as `stored`. They
         make a new bundle if they differ from `stored`, or if `is_home` is set and `stored` is from
-        before `epoch` (see `stamp_epoch`). The caller must store the result. Raise `GuestError` if
-        there are neither such files nor a stored bundle.
+        another host or from before `epoch` (see `stamp_epoch`). The caller must store the result.
+        Raise `GuestError` if there are neither such files nor a stored bundle.
 
         `is_home` says that the guest runs here, or that a command takes its files from this host.
         """
@@ -69,9 +69,11 @@ class Packer:
         latest = max(applied or Stamp(), stored.stamp if stored else Stamp())
         if stored:
             contents = _completed(contents, stored)
-        # A guest that runs on a new owner outdates all that the former owner has not passed on.
-        if stored and stored.contents == contents and not (is_home and stored.stamp.epoch < epoch):
-            return stored
+            # A guest that runs on a new host outdates its files on the former one, and all that the
+            # former one has not passed on.
+            has_moved = is_home and (stored.stamp.epoch < epoch or not is_applied(applied, stored))
+            if stored.contents == contents and not has_moved:
+                return stored
         serial = max(latest.serial + 1, time.time_ns() // 1_000_000)
         stamp = Stamp(max(latest.epoch, epoch), serial)
         self._store.set_applied(guest, stamp)  # This comes first, or a start would restore it.

@@ -13,8 +13,9 @@ import pytest
 
 from mdcluster.daemon._failover.records import Mailbox
 from tests.cluster.commands import mdcadm, refusal
-from tests.cluster.guests import Hypervisors, stored
+from tests.cluster.guests import DISKS, Hypervisors, stored
 from tests.support import mock_libvirt
+from tests.support.mock_libvirt import guest_xml
 
 pytestmark = pytest.mark.cluster
 
@@ -114,6 +115,47 @@ def test_a_cold_move_of_a_split_group_restarts_only_the_guests_that_are_left(clu
     cluster.command("--drain", "a", "--cold")
     cluster.until_write_on("b", "web", "db")
     assert (b.boots("web"), b.boots("db"), b.state("db")[0]) == (0, 1, "last words")
+
+
+def split(cluster):
+    """Leave web on b, and db on the owner a."""
+    cluster.libvirt["a"].switch("db.loses-reply")
+    assert "split between a and b" in refusal(cluster, "c", "--failover-move", "r", "b")
+
+
+def test_the_files_of_split_guests_are_copied_from_both_hosts(cluster):
+    a, b, _ = cluster.libvirt.values()
+    split(cluster)
+    a.set_state("db", "stayed")
+    b.set_state("web", "arrived")
+    b.define(edited := guest_xml("web", DISKS["web"], mib=80))
+
+    def has_all(node):
+        has_web = (edited, "arrived") in stored(cluster, node, "web")
+        return has_web and has_variables(cluster, node, "db", "stayed")
+
+    cluster.until(lambda: all(map(has_all, "abc")), "every candidate has the files of both")
+    cluster["b"].kill()
+    cluster.until_write_on("a", "web", "db")
+    assert a.state("web") == ("arrived", "arrived")
+    assert edited in a.definition("web")
+
+
+@pytest.mark.parametrize("heir", "ac")
+def test_an_arrived_guest_takes_its_last_files_along_on_a_cold_move(cluster, heir):
+    split(cluster)
+    cluster.libvirt["b"].switch("web.writes-at-shutdown")
+    cluster.command("--failover-move", "r", heir, "--cold")
+    cluster.until_write_on(heir, "web", "db")
+    assert cluster.libvirt[heir].state("web") == ("shut down on b",) * 2
+
+
+def test_an_arrived_guest_takes_its_last_files_along_when_its_daemon_stops(cluster):
+    split(cluster)
+    cluster.libvirt["b"].switch("web.writes-at-shutdown")
+    cluster["b"].stop()
+    cluster.until_write_on("a", "web", "db")
+    assert cluster.libvirt["a"].state("web") == ("shut down on b",) * 2
 
 
 def test_a_migration_shows_its_progress_and_can_be_called_off(cluster):

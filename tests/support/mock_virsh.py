@@ -236,11 +236,15 @@ def hold_at(name, step):
         time.sleep(0.01)
 
 
-def run_migration(name, uri, *, is_suspended):
-    xml, pid = definition(name), running_pid(name)
+def state_files(xml):
     domain = ElementTree.fromstring(xml)
     tpm = f"var/lib/libvirt/swtpm/{domain.findtext('uuid')}/tpm2/tpm2-00.permall"
-    files = {path: read(path) for path in (domain.findtext("os/nvram"), tpm) if path}
+    return [path for path in (domain.findtext("os/nvram"), tpm) if path]
+
+
+def run_migration(name, uri, *, is_suspended):
+    xml, pid = definition(name), running_pid(name)
+    files = {path: read(path) for path in state_files(xml)}
     hold_at(name, "copying")
 
     def arrive():
@@ -436,6 +440,9 @@ def run_guest(name):
     while exists("mock/host"):
         if read(f"mock/{name}.state").startswith(str(RUNNING)):
             if presses and not exists(f"mock/{name}.deaf"):
+                if exists(f"mock/{name}.writes-at-shutdown"):
+                    for path in state_files(definition(name)):
+                        write(path, f"shut down on {host['node']}")
                 log(name, "shutting down, reason=shutdown")
                 set_state(name, SHUT_OFF, SHUTDOWN)
                 return

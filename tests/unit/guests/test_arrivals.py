@@ -9,6 +9,8 @@ from mdcluster.core.model._failover import Duty
 from mdcluster.daemon._failover.records import DutyProgress
 from mdcluster.daemon._guests import departure, sending
 from mdcluster.daemon._guests.bundles import expanded
+from mdcluster.daemon._guests.copies import Copies
+from mdcluster.workers import Workers
 from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS
 
@@ -63,6 +65,46 @@ async def test_the_files_of_an_arrived_guest_outlast_the_senders_bundle(hosts, r
     assert (bool(b.pid("web")), b.state("web")) == (how == "crash", ("newer", "newer"))
     bundle = b.store.bundle(await b.pack(a.copies.latest, epoch=2), "web")
     assert expanded(bundle.contents.variables) == b"newer"
+
+
+async def pack_shared(host, digest, epoch=2):
+    return host.store.bundle(await host.copies.pack_shared(GUESTS, [digest], epoch), "web")
+
+
+@pytest.mark.usefixtures("receiver")
+async def test_an_arrival_outdates_the_senders_files_although_nothing_has_changed(hosts):
+    a, b = hosts
+    digest = a.copies.latest
+    await pack_shared(a, digest)
+    await b.fetch(a, digest)
+    a.virsh("migrate", "web", TO_B)
+    await pack_shared(b, digest)
+    await a.fetch(b, digest)
+    a.set_state("web", "blank")  # A later migration back to this host has failed halfway.
+    assert expanded((await pack_shared(a, digest)).contents.variables) == b"first"
+
+
+@pytest.mark.usefixtures("receiver")
+async def test_an_arriving_copy_is_not_packed_although_its_host_had_the_current_files(hosts):
+    a, b = hosts
+    digest = a.copies.latest
+    b.store.set_applied("web", b.store.bundle(digest, "web").stamp)
+    b.copies = Copies(b.state_dir, "g", b.files, Workers(), lambda _: True)
+    a.virsh("migrate", "--suspend", "web", TO_B)
+    b.set_state("web", "blank")
+    assert expanded((await pack_shared(b, digest)).contents.variables) == b"first"
+
+
+@pytest.mark.usefixtures("receiver")
+async def test_a_host_that_has_missed_the_end_of_a_migration_does_not_outdate_the_survivor(hosts):
+    a, b = hosts
+    digest = a.copies.latest
+    a.virsh("migrate", "web", TO_B)
+    b.set_state("web", "stale")
+    a.set_state("web", "restarted")
+    await a.pack(digest, epoch=3, taken=["web"])
+    await b.fetch(a, digest)
+    assert expanded((await pack_shared(b, digest)).contents.variables) == b"restarted"
 
 
 @pytest.mark.usefixtures("receiver")

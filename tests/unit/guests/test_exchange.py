@@ -10,6 +10,7 @@ from mdcluster.config.settings import FailoverSettings, Paths, Settings
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model import _failover as model
 from mdcluster.core.rules._failover_guests import with_definitions
+from mdcluster.daemon._failover.records import DutyProgress, GuestProgress, Report
 from mdcluster.daemon._guests import exchange, packing
 from mdcluster.daemon._guests.bundles import expanded
 from mdcluster.daemon._guests.inspector import Inspector
@@ -149,6 +150,28 @@ async def test_a_dropped_guest_can_start_on_every_host_until_the_change_has_ende
         undone = replace(group, definitions=changing.definitions)
         daemon.node.stable_state.cluster = replace(kit.CLUSTER, failovers=(undone,))
     await until(lambda: owner.exchange.definitions("g", GUESTS) == group.definitions)
+
+
+@pytest.mark.parametrize(
+    ("epoch", "leaving", "expected"), [(2, "", b"arrived"), (1, "", b""), (2, "web", b"")]
+)
+async def test_the_peer_offers_the_files_of_a_guest_that_has_run_there_and_stopped(
+    hosts, pair, epoch, leaving, expected
+):
+    """A report from an earlier epoch counts for nothing, and nor does a guest that is leaving."""
+    group, owner, peer = pair
+    peer.array.last_join_epoch = 2
+    peer.exchange.on_order(model.Order("g", 2, model.Action.RUN, SERVICES, duty=model.Duty.SHARE))
+    hosts[1].define_all()
+    hosts[1].set_state("web", "arrived")
+    hosts[1].own(group.definitions, epoch=epoch)
+    hosts[1].record(guests=(GuestProgress("web", has_run=True),), duty=DutyProgress(guest=leaving))
+    peer.exchange.on_report(Report((hosts[1].progress,)))
+    peer.exchange.on_report(Report())
+
+    await owner.exchange.fetch("g", peer.me, group.definitions)
+    data = hosts[0].store.bundle(group.definitions, "web").contents.variables
+    assert (data and expanded(data)) == expected
 
 
 async def test_the_survivor_of_a_migration_outranks_the_host_that_joined_later(
