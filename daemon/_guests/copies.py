@@ -150,8 +150,7 @@ class Copies:
         """
 
         def pack_one(guest: str, sets: Sequence[BundleSet]) -> Bundle:
-            known = (one[guest] for one in sets if guest in one)
-            stored = max(known, key=lambda one: one.stamp, default=None)
+            stored = _newest(guest, sets)
             # A later epoch shows that the migration has ended. A QEMU that is still here is stale.
             if stored and stored.stamp.epoch > epoch:
                 return stored
@@ -162,6 +161,23 @@ class Copies:
             return self._store.put({guest: pack_one(guest, sets) for guest in guests})
 
         return await self.in_thread(pack_all)
+
+    async def combine(self, guests: Sequence[str], committed: str, others: Sequence[str]) -> None:
+        """Make the latest set from each guest's newest bundle in the sets with these digests.
+
+        The set `committed` is used as it is if it has all those bundles. Nothing changes if a guest
+        has no bundle at all.
+        """
+
+        def combined() -> str:
+            sets = [self._store.bundles(digest) for digest in (committed, *others)]
+            newest = {guest: bundle for guest in guests if (bundle := _newest(guest, sets))}
+            if len(newest) < len(guests):
+                return self.latest
+            is_committed = all(sets[0].get(guest) == newest[guest] for guest in guests)
+            return committed if is_committed else self._store.put(newest)
+
+        self.latest = await self.in_thread(combined)
 
     def _pack_guest(
         self, guest: str, stored: Bundle | None, epoch: int, *, is_taken: bool
@@ -213,3 +229,8 @@ class Copies:
         if digest_of((merged := {**own, **newer}).values()) != digest:
             raise GuestError("its definitions do not match their digest")
         self._store.put(merged)
+
+
+def _newest(guest: str, sets: Sequence[BundleSet]) -> Bundle | None:
+    known = (one[guest] for one in sets if guest in one)
+    return max(known, key=lambda bundle: bundle.stamp, default=None)

@@ -47,7 +47,7 @@ log = logging.getLogger("mdcluster.daemon")
 PERIOD_S: Final = 1.0
 CALL_S: Final = 10.0
 LAST_FETCH_S: Final = 5.0
-"""How long a start waits for the former owner's last bundles."""
+"""How long a start waits for the other candidates' last bundles."""
 HAND_OVER_S: Final = 4.0
 """How long a daemon that shuts down waits for the standbys to fetch the last bundles."""
 HOLDERS_WAIT_MS: Final = 30_000
@@ -65,10 +65,11 @@ class _Start:
     off: tuple[str, ...]
     is_shared: bool  # another host has the arrays too
     stamp_epoch: int
-    is_ready: bool = False  # the attempt to fetch the former owner's last bundles has ended
+    is_ready: bool = False  # the attempt to fetch the other hosts' last bundles has ended
     # A set that the former owner had no time to commit stands in for the committed one.
     stand_ins: dict[str, str] = field(default_factory=dict)
     residents: tuple[str, ...] = ()  # the guests that have run here, and have not begun to leave
+    has_ended: bool = False  # the guests' files were packed after this host had lost the arrays
 
 
 @dataclass(slots=True)
@@ -83,6 +84,8 @@ class _Replica:
     error: str = ""
     owners_problems: tuple[str, ...] = ()
     has_set: bool = False
+    peers_error: str = ""  # why this host cannot pack the guests that have migrated here
+    asked: set[NodeId] = field(default_factory=set)  # those that answered since the last owner left
 
 
 class Exchange:
@@ -215,9 +218,10 @@ class Exchange:
         """
         for run in report.runs:
             replica = self._replicas.get(run.job.group)
-            if replica and replica.start and replica.start.epoch == run.job.epoch:
+            start = replica.start if replica else None
+            if start and start.epoch == run.job.epoch and not start.has_ended:
                 ran = (guest.name for guest in run.guests if guest.has_run)
-                replica.start.residents = tuple(name for name in ran if name != run.duty.guest)
+                start.residents = tuple(name for name in ran if name != run.duty.guest)
 
     def orders(self) -> tuple[GuestOrder, ...]:
         starts = ((x, self._replica(x.key).start) for x in self.groups() if self.owns(x))
@@ -247,6 +251,8 @@ class Exchange:
         cause = f": {replica.error}" if replica.error else ""
         if self.owns(group):
             return (replica.error,) if replica.error else ()
+        if group.migration and replica.peers_error:
+            return (replica.peers_error,)
         if not replica.has_set:
             return (f"this host lacks the guests' present definitions{cause}",)
         if group.ownership and boottime_ms() - replica.fetched_ms > OLD_AFTER_MS:
@@ -277,12 +283,15 @@ class Exchange:
 
     async def _round(self, group: Group) -> None:
         replica, error = self._replica(group.key), ""
+        if group.ownership:
+            replica.asked.clear()
         try:
             await self.find_set(group)
             if self.owns(group):
                 await self._pack_as_owner(group, replica)
             else:
                 await self._follow_owner(group, replica)
+                await self._pack_as_peer(group, replica)
         except MdclusterError as failure:
             error = clipped(str(failure))
         if error and error != replica.error:
@@ -292,6 +301,9 @@ class Exchange:
     async def _follow_owner(self, group: Group, replica: _Replica) -> None:
         replica.packed, replica.reported = (), ""
         ownership = group.ownership
+        # If the guests stopped while they were split, the former owner lacks some last files.
+        if not ownership and (nodes := {*self._peers(self._candidates(group))} - replica.asked):
+            replica.asked |= await self._fetch_newest(group, group.definitions, nodes)
         for node in [ownership.owner.node] if ownership else self._former_owner(group):
             await self._follow(group, node)
         if not ownership:
@@ -302,6 +314,16 @@ class Exchange:
         replica.owners_problems = tuple(map(clipped, offer.problems[:1]))
         if offer.sets:
             replica.copies.latest, replica.fetched_ms = offer.sets[-1].digest, boottime_ms()
+
+    async def _pack_as_peer(self, group: Group, replica: _Replica) -> None:
+        """Pack the guests that have migrated here, until once after the migration's end."""
+        if replica.start and self._was_peer(group) and not replica.start.has_ended:
+            try:
+                await self._pack(group)
+            except GuestError as error:
+                replica.peers_error = clipped(str(error))
+                raise
+        replica.peers_error = ""
 
     async def _pack_as_owner(self, group: Group, replica: _Replica) -> None:
         if not (replica.start and replica.start.is_ready):
@@ -334,16 +356,26 @@ class Exchange:
         copies, guests = self.copies(group.key), group.config.services.guests
         start = self._replica(group.key).start
         if start and start.is_shared:
+            # The caller's record may be older than `start`, since a round waits for other hosts.
+            group = group_of(self._node.stable_state.cluster, group.key) or group
+            is_holder = self._holds(group, start.epoch)
             # Both hosts use the epoch of the later one, since the guests may move either way.
-            if group.migration and (self.owns(group) or group.migration.peer.node == self._me):
+            if group.migration and is_holder:
                 start.stamp_epoch = max(start.stamp_epoch, self._stamp_epoch(group, is_alone=False))
             digests = (self.basis(group), copies.latest, *peers_sets)
             epoch, residents = start.stamp_epoch, start.residents
             copies.latest = await copies.pack_shared(guests, digests, epoch, residents)
+            if not is_holder:  # From now on, the residents may run and change elsewhere.
+                start.residents, start.has_ended = (), True
         else:
             epoch = start.stamp_epoch if start and self.owns(group) else 0
             copies.latest = await copies.pack(guests, self.basis(group), epoch)
         return copies.latest
+
+    def _holds(self, group: Group, epoch: int) -> bool:
+        """Return whether this host has the group's arrays in `epoch`, as the owner or the peer."""
+        holdings = (group.ownership, group.migration.holding if group.migration else None)
+        return any(one and (one.owner.node, one.epoch) == (self._me, epoch) for one in holdings)
 
     def _stamp_epoch(self, group: Group, *, is_alone: bool) -> int:
         state = self._node.stable_state.array(group.key)
@@ -354,7 +386,8 @@ class Exchange:
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LAST_FETCH_S):
-                    await self._fetch_last(group, committed)
+                    nodes = {*self._former_owner(group), *self._peers(self._candidates(group))}
+                    await self._fetch_newest(group, committed, nodes)
             with suppress(MdclusterError, TimeoutError):
                 async with asyncio.timeout(LAST_FETCH_S):
                     await self.find_set(group)
@@ -364,23 +397,28 @@ class Exchange:
             start.is_ready = True
             self._on_change()
 
-    async def _fetch_last(self, group: Group, committed: str) -> None:
-        """Fetch the newest copies of the guests' files before a start, since this host may have
-        been down for long.
+    async def _fetch_newest(
+        self, group: Group, committed: str, nodes: Iterable[NodeId]
+    ) -> set[NodeId]:
+        """Fetch the bundles that `nodes` have, and make each guest's newest one the latest here.
+        `committed` is the digest in the cluster's state. Return the nodes that have answered.
 
-        Ask the former owner for its latest set, and the other candidates for the set with the
-        digest `committed`. One of them may have run some of the guests during a live migration.
+        This host may have been down for long, and a live migration may have left the guests' last
+        files on two hosts. So no single node is sure to have them all.
         """
-        former_owner = self._former_owner(group)
+        copies, answered = self.copies(group.key), set[NodeId]()
+        digests = [copies.latest]
 
         async def ask(node: NodeId) -> None:
             with suppress(MdclusterError):
-                if node in former_owner:
-                    await self._follow(group, node)
-                else:
-                    await self.fetch(group.key, node, committed)
+                offer = await self.fetch(group.key, node)
+                digests.extend(one.digest for one in offer.sets)
+                # This is done for each answer, since a timeout may end the wait for the others.
+                await copies.combine(group.config.services.guests, committed, tuple(digests))
+                answered.add(node)
 
-        await asyncio.gather(*map(ask, {*former_owner, *self._peers(self._candidates(group))}))
+        await asyncio.gather(*map(ask, nodes))
+        return answered
 
     async def hand_over(self, keys: Container[str]) -> None:
         """Pack the guests' definitions, UEFI variables and TPM state once more for the stopped
@@ -452,12 +490,12 @@ class Exchange:
     async def _on_offer(self, caller: NodeId, argument: str) -> Offer:
         key, wanted, held = self._admit(caller, argument)
         replica, group = self._replica(key), group_of(self._node.stable_state.cluster, key)
-        if group and (self._was_peer(group) or (self._is_last_home(group) and not wanted)):
-            with suppress(GuestError):  # No round packs what the guests have changed here.
-                await self._pack(group)
         if wanted or group is None:
             return Offer(await replica.copies.offer([wanted]))
         replica.holders[caller] = Holding(*held.split(".")[:2])
+        if self._is_last_home(group) or self._was_peer(group):
+            with suppress(GuestError):  # The guests have changed their state as they shut down.
+                await self._pack(group)
         latest = [replica.copies.latest] if replica.copies.latest != group.definitions else []
         sets = await replica.copies.offer([group.definitions, *latest])
         return Offer(sets, await self._owners_problems(group, replica) if self.owns(group) else ())

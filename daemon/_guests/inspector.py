@@ -242,7 +242,9 @@ class Inspector:
             basis = self._exchange.basis(group)
             if not draft.force or await copies.bundles(basis):
                 kept = {*group.config.services.guests}
-        epoch = stamp_epoch(state.last_join_epoch if state else 0, is_alone=False)
+        # While no host runs the group, the files that a command takes outdate its last owner's.
+        is_stopped = group is not None and group.ownership is None
+        epoch = stamp_epoch(state.last_join_epoch if state else 0, is_alone=is_stopped)
         return await copies.pack(guests, basis, epoch, {*guests} - kept, kept - {*guests})
 
     async def _on_check(self, caller: NodeId, token: str) -> list[str]:

@@ -6,6 +6,7 @@ with the check for that.
 
 import json
 import os
+import random
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
@@ -156,6 +157,31 @@ def test_an_arrived_guest_takes_its_last_files_along_when_its_daemon_stops(clust
     cluster["b"].stop()
     cluster.until_write_on("a", "web", "db")
     assert cluster.libvirt["a"].state("web") == ("shut down on b",) * 2
+
+
+@pytest.mark.parametrize(("first", "last"), ["ab", "ba"])
+def test_a_stop_of_split_guests_spreads_the_last_files_of_both_hosts(cluster, first, last):
+    split(cluster)
+    guests = {"a": "db", "b": "web"}
+    for node, guest in guests.items():
+        cluster.libvirt[node].switch(f"{guest}.writes-at-shutdown")
+    cluster.libvirt[last].switch(f"{guests[last]}.deaf")
+    command = cluster.pool.submit(cluster.command, "--failover-stop", "r")
+    cluster.until(lambda: not cluster.libvirt[first].running(), "the first guest has stopped")
+    cluster.libvirt[last].switch(f"{guests[last]}.deaf", False)
+    command.result()
+
+    def has_all(node):
+        return all(has_variables(cluster, node, guests[x], f"shut down on {x}") for x in guests)
+
+    cluster.until(lambda: all(map(has_all, "abc")), "every candidate has the last files")
+
+
+def test_an_arrived_guest_that_cannot_be_copied_is_reported(cluster):
+    split(cluster)
+    cluster.libvirt["b"].variables("web").write_bytes(random.Random(1).randbytes(800_000))
+    cluster.until(lambda: "when packed" in cluster["b"].log_text, "b logs it")
+    cluster.until(lambda: "when packed" in cluster.report("--doctor"), "the doctor names it")
 
 
 def test_a_migration_shows_its_progress_and_can_be_called_off(cluster):

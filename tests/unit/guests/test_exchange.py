@@ -152,28 +152,6 @@ async def test_a_dropped_guest_can_start_on_every_host_until_the_change_has_ende
     await until(lambda: owner.exchange.definitions("g", GUESTS) == group.definitions)
 
 
-@pytest.mark.parametrize(
-    ("epoch", "leaving", "expected"), [(2, "", b"arrived"), (1, "", b""), (2, "web", b"")]
-)
-async def test_the_peer_offers_the_files_of_a_guest_that_has_run_there_and_stopped(
-    hosts, pair, epoch, leaving, expected
-):
-    """A report from an earlier epoch counts for nothing, and nor does a guest that is leaving."""
-    group, owner, peer = pair
-    peer.array.last_join_epoch = 2
-    peer.exchange.on_order(model.Order("g", 2, model.Action.RUN, SERVICES, duty=model.Duty.SHARE))
-    hosts[1].define_all()
-    hosts[1].set_state("web", "arrived")
-    hosts[1].own(group.definitions, epoch=epoch)
-    hosts[1].record(guests=(GuestProgress("web", has_run=True),), duty=DutyProgress(guest=leaving))
-    peer.exchange.on_report(Report((hosts[1].progress,)))
-    peer.exchange.on_report(Report())
-
-    await owner.exchange.fetch("g", peer.me, group.definitions)
-    data = hosts[0].store.bundle(group.definitions, "web").contents.variables
-    assert (data and expanded(data)) == expected
-
-
 async def test_the_survivor_of_a_migration_outranks_the_host_that_joined_later(
     hosts, pair, monkeypatch
 ):
@@ -198,3 +176,83 @@ async def test_the_survivor_of_a_migration_outranks_the_host_that_joined_later(
     await survivor.exchange._pack(group)
     await hosts[1].fetch(hosts[0], digest)
     assert expanded(hosts[1].store.bundle(digest, "web").contents.variables) == b"current"
+
+
+SHARED = model.Order("g", 1, model.Action.RUN, SERVICES, duty=model.Duty.SHARE)
+
+
+async def arrive(hosts, pair, epoch=2, leaving=""):
+    """Let web run on the peer and stop, before any round has packed it. No more rounds follow."""
+    group, owner, peer = pair
+    for daemon in (owner, peer):
+        daemon.exchange.close()
+        daemon.array.last_join_epoch = 2
+    owner.exchange.on_order(SHARED)
+    peer.exchange.on_order(replace(SHARED, epoch=2, definitions=group.definitions))
+    await until(lambda: peer.exchange._replica("g").start.is_ready)
+    hosts[1].define_all()
+    hosts[1].set_state("web", "arrived")
+    hosts[1].own(group.definitions, epoch=epoch)
+    hosts[1].record(guests=(GuestProgress("web", has_run=True),), duty=DutyProgress(guest=leaving))
+    peer.exchange.on_report(Report((hosts[1].progress,)))
+    peer.exchange.on_report(Report())
+
+
+async def variables_at_start(hosts, pair):
+    """End the migration, and return the UEFI variables from which the owner would start web."""
+    group, owner, _ = pair
+    owner.exchange.on_order(replace(SHARED, duty=model.Duty.ALONE, definitions=group.definitions))
+    await until(owner.exchange.orders)
+    data = hosts[0].store.bundle(owner.exchange.orders()[0].definitions, "web").contents.variables
+    return data and expanded(data)
+
+
+@pytest.mark.parametrize(
+    ("epoch", "leaving", "expected"), [(2, "", b"arrived"), (1, "", b""), (2, "web", b"")]
+)
+async def test_the_peer_offers_the_files_of_a_guest_that_has_run_there_and_stopped(
+    hosts, pair, epoch, leaving, expected
+):
+    """A report from an earlier epoch counts for nothing, and nor does a guest that is leaving."""
+    await arrive(hosts, pair, epoch, leaving)
+    assert await variables_at_start(hosts, pair) == expected
+
+
+async def test_a_start_gets_the_peers_files_although_its_edit_was_not_committed(hosts, pair):
+    await arrive(hosts, pair)
+    hosts[1].define(guest_xml("web", "/dev/md/r1", mib=80))
+    assert await variables_at_start(hosts, pair) == b"arrived"
+
+
+@pytest.mark.parametrize("epoch", [4, 5])
+async def test_a_former_peer_never_outdates_later_files(hosts, pair, epoch):
+    """In the epoch 4, a command has added the guest anew. In the epoch 5, it has run again. Then
+    the former peer joins another migration, and is asked before it has its new order."""
+    group, owner, peer = pair
+    await arrive(hosts, pair)
+    await variables_at_start(hosts, pair)
+    peer.exchange.on_report(Report((hosts[1].progress,)))
+    hosts[0].set_state("web", "later")
+    await hosts[0].pack(group.definitions, epoch=epoch, taken=["web"])
+    await peer.exchange.fetch("g", owner.me)
+
+    preparing = replace(group, migration=model.Migration(kit.INCARNATIONS[1]))
+    peer.node.stable_state.cluster = replace(kit.CLUSTER, failovers=(preparing,))
+    peer.array.last_join_epoch = 3
+    await owner.exchange.fetch("g", peer.me)
+    assert expanded(hosts[0].store.bundle(group.definitions, "web").contents.variables) == b"later"
+
+
+async def test_a_round_from_before_the_migration_does_not_end_the_peers_part(hosts, pair):
+    group, owner, peer = pair
+    await arrive(hosts, pair, epoch=1)
+    holding = model.Ownership(kit.INCARNATIONS[1], (2,), model.Stage.RUNNING)
+    migrating = replace(group, migration=model.Migration(kit.INCARNATIONS[1], holding=holding))
+    peer.node.stable_state.cluster = replace(kit.CLUSTER, failovers=(migrating,))
+    await peer.exchange._round(group)
+
+    hosts[1].record(job=hosts[1].progress.job._replace(epoch=2))
+    peer.exchange.on_report(Report((hosts[1].progress,)))
+    await owner.exchange.fetch("g", peer.me)
+    data = hosts[0].store.bundle(group.definitions, "web").contents.variables
+    assert data and expanded(data) == b"arrived"
