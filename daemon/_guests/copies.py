@@ -143,7 +143,8 @@ class Copies:
     async def pack_shared(
         self, guests: Sequence[str], digests: Sequence[str], epoch: int, taken: Collection[str] = ()
     ) -> str:
-        """Do the same as `pack` on either of the two hosts of a live migration.
+        """On either host of a live migration, pack a bundle for each of `guests`, store the bundles
+        as a set, and return the set's digest.
 
         Each host has the current files of only some guests, among them those in `taken`. Every
         other guest gets its newest bundle from the sets that `digests` names.

@@ -69,7 +69,8 @@ class _Start:
     # A set that the former owner had no time to commit stands in for the committed one.
     stand_ins: dict[str, str] = field(default_factory=dict)
     residents: tuple[str, ...] = ()  # the guests that have run here, and have not begun to leave
-    has_ended: bool = False  # the guests' files were packed after this host had lost the arrays
+    # This host has lost the arrays, and has since packed its guests' files for the last time.
+    has_ended: bool = False
 
 
 @dataclass(slots=True)
@@ -85,7 +86,8 @@ class _Replica:
     owners_problems: tuple[str, ...] = ()
     has_set: bool = False
     peers_error: str = ""  # why this host cannot pack the guests that have migrated here
-    asked: set[NodeId] = field(default_factory=set)  # those that answered since the last owner left
+    # These hosts have sent their bundles since the group last had an owner.
+    asked: set[NodeId] = field(default_factory=set)
 
 
 class Exchange:
@@ -316,7 +318,10 @@ class Exchange:
             replica.copies.latest, replica.fetched_ms = offer.sets[-1].digest, boottime_ms()
 
     async def _pack_as_peer(self, group: Group, replica: _Replica) -> None:
-        """Pack the guests that have migrated here, until once after the migration's end."""
+        """Pack the files of the guests that have migrated to this host, which is not their owner.
+
+        After the migration has ended, pack them one last time, as they change at a shutdown.
+        """
         if replica.start and self._was_peer(group) and not replica.start.has_ended:
             try:
                 await self._pack(group)
@@ -359,7 +364,8 @@ class Exchange:
             # The caller's record may be older than `start`, since a round waits for other hosts.
             group = group_of(self._node.stable_state.cluster, group.key) or group
             is_holder = self._holds(group, start.epoch)
-            # Both hosts use the epoch of the later one, since the guests may move either way.
+            # Both hosts stamp their bundles with the epoch of the one that started the arrays last.
+            # Neither may outrank the other, since the guests can migrate in both directions.
             if group.migration and is_holder:
                 start.stamp_epoch = max(start.stamp_epoch, self._stamp_epoch(group, is_alone=False))
             digests = (self.basis(group), copies.latest, *peers_sets)
