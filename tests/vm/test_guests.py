@@ -174,6 +174,34 @@ def power_cut_in_migration(hosts, source, target):
     assert hosts.starts_since(since_s) == [("db", target.name)]
 
 
+def split(hosts, source, target):
+    """Migrate db, and abort the migration of web."""
+    shell(source, "mdcadm --failover pool --guest=db --guest=web")
+    hosts.slow_migrations(source)
+    check_ssh, move, _ = recipe("Migrate the guests", source, target)
+    shell(source, check_ssh)
+    command = source.spawn("move", move)
+    hosts.until_migrating(source, "web")
+    shell(source, "virsh domjobabort web")
+    assert command.wait(LIMIT_S) == 1 and "split between" in command.tail()
+    hosts.until_counting(source, ["web"])
+    hosts.until_counting(target, ["db"])
+
+
+def power_cut_of_split_guests(hosts, owner, other):
+    """db's files change on the other host, which then dies. The owner must start db with them."""
+    since_s, note = time.monotonic(), f"edited on {other.name}"
+    split(hosts, owner, other)
+    shell(other, f"{machines.WRITE_VARIABLES}; virsh desc db --config {note}")
+    identity = hosts.identity(other)
+    hosts.until(lambda: note in machines.stored_definitions(owner, "db"), "the owner has the edit")
+    other.power_cut()
+    hosts.verify(owner)
+    until_owned(hosts, owner)
+    assert hosts.starts_since(since_s) == [("db", owner.name)]
+    assert hosts.identity(owner) == identity and note in shell(owner, "virsh desc db")
+
+
 def test_guests_move_and_never_run_twice(lab):
     first, second = lab.guests
     with closing(Hypervisors(lab)) as hosts:
@@ -201,4 +229,6 @@ def test_guests_move_and_never_run_twice(lab):
         until_recovered(hosts)
         hosts.verify(first)
         assert hosts.identity(first) == identity
+        power_cut_of_split_guests(hosts, first, second)
+        until_recovered(hosts)
         hosts.shut_down()

@@ -7,6 +7,7 @@ flash chip for UEFI variables. Its firmware is SeaBIOS nevertheless, which boots
 
 import time
 
+from mdcluster.daemon._guests.bundles import decode
 from tests.vm.cluster import counter
 from tests.vm.cluster.installed import InstalledCluster, installed_lab_args
 from tests.vm.cluster.recipes import LIMIT_S, shell
@@ -119,6 +120,13 @@ def migration(name, target, options):
     return (
         f"virsh migrate --live --persistent --p2p {options} {name} qemu+ssh://{target.name}/system"
     )
+
+
+def stored_definitions(host, name):
+    """Return all the definitions of the guest that this host's daemon has stored, as one text."""
+    paths = f"/var/lib/mdcluster/guests/*/{'[0-9a-f]' * 16}/{name}"
+    texts = host.run(f"awk 1 {paths}", check=False).out.splitlines()
+    return "".join(decode(text, name).contents.xml for text in texts)
 
 
 def install_libvirt(lab):
