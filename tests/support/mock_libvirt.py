@@ -84,8 +84,8 @@ class MockLibvirt:
     def switch(self, name, is_on=True):
         """libvirtd can be `stopped` or `hung`. A guest can be `GUEST.unstartable`, `GUEST.deaf` to
         its power button, or have a `GUEST.io-error`. With `GUEST.writes-at-shutdown`, it changes
-        its UEFI variables and TPM state last of all. Its migration can be `GUEST.held-STEP`, or
-        `GUEST.loses-reply`. The host can have `no-ssh`."""
+        its UEFI variables and TPM state as it shuts down. Its migration can be `GUEST.held-STEP`,
+        or `GUEST.loses-reply`. The host can have `no-ssh`."""
         if is_on:
             self.write(f"mock/{name}")
         else:

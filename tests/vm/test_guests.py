@@ -175,7 +175,10 @@ def power_cut_in_migration(hosts, source, target):
 
 
 def split(hosts, source, target):
-    """Migrate db, and abort the migration of web."""
+    """Leave db on the target and web on the source, by aborting the migration of web.
+
+    The guests are reordered so that db migrates first, since only db has UEFI variables.
+    """
     shell(source, "mdcadm --failover pool --guest=db --guest=web")
     hosts.slow_migrations(source)
     check_ssh, move, _ = recipe("Migrate the guests", source, target)
