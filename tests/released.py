@@ -16,6 +16,7 @@ RELEASES = {
     "aeb0b32d": ("0.6.0", 6),
     "a8d0b702": ("0.7.0", 7),
     "4af4c283": ("0.8.0", 8),
+    "f248598c": ("0.9.0", 9),
 }
 """The reported version and the feature level of each release, by git commit."""
 ROOT = Path(__file__).parents[1]

@@ -32,9 +32,9 @@ FIXTURES = Path(__file__).parents[1] / "fixtures"
 @pytest.fixture(
     params=[
         "227e223",
-        *(pytest.param(x, marks=pytest.mark.soak) for x in ("fc30869", "aeb0b32d")),
-        "a8d0b702",
+        *(pytest.param(x, marks=pytest.mark.soak) for x in ("fc30869", "aeb0b32d", "a8d0b702")),
         "4af4c283",
+        "f248598c",
     ]
 )
 def recorded(request, tmp_path):

@@ -35,9 +35,9 @@ def test_every_verb_has_a_row():
     assert VERB_HELP.keys() - used == set()
 
 
-def test_the_upgrade_guide_has_the_reason_for_each_difference():
-    guide = (ROOT / "docs/guide/UPGRADE.md").read_text()
-    assert [x for x in INTENDED if f"| {x.reason} |" not in guide] == []
+def test_the_changelog_has_the_reason_for_each_difference():
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    assert [x for x in INTENDED if x.reason not in changelog] == []
 
 
 @pytest.mark.parametrize(

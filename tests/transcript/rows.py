@@ -104,17 +104,7 @@ ROWS = {line[2:]: line[0] for line in SCRIPT.strip().splitlines()}
 
 class Intended(NamedTuple):
     pattern: str  # a regular expression for whole lines of the comparison
-    reason: str  # a sentence of docs/guide/UPGRADE.md
+    reason: str  # a sentence of CHANGELOG.md
 
 
-INTENDED: list[Intended] = [
-    Intended(
-        r"\w+: --failover r (--mount=/var/log --dry-run|--prefer=b --prefer=a): "
-        r"(exit: [12] -> 0|json.results\[0\].(state: 'refused' -> 'planned'|code: is gone))",
-        "These commands worked in 0.7, and 0.8 refused them.",
-    ),
-    Intended(
-        r"json: --what-if: json.rows\[\d\].names: 1 items -> 2",
-        "With two hosts, the loss of the second one's network was missing.",
-    ),
-]
+INTENDED: list[Intended] = []

@@ -524,6 +524,7 @@ OPTIONS_BY_RELEASE: Final = (
     "failover-stop failover-suspend fix import-clone interface mount mount-options no-reboot "
     "pull-cables reboot test-storage undrain unit with-array",
     "retry-on-error short-timings what-if",
+    "clear-failures cold drop-mount guest",
 )
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 
