@@ -141,14 +141,13 @@ resume = export MDCLUSTER_VM_RESULTS='$(VM_RESULTS)' MDCLUSTER_VM_AGAIN=$(AGAIN)
 	$(IN_GUESTS) -v -m '$1 and small' $(SIDE_BY_SIDE) tests/vm; first=$$?; \
 	[ $$first -le 1 ] && $(IN_GUESTS) -v -m '$1 and not small' --durations=12 tests/vm && exit $$first
 
-lint: $(READY) ## formatting, linter, strict types, layers, public names
+lint: $(READY) ## formatting, linter, strict types, layers
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	@rm -rf $(VENV)/typed && mkdir -p $(VENV)/typed/mdcluster
 	@ln -sr mdcluster/* daemon tools $(VENV)/typed/mdcluster/
 	$(BIN)/mypy
-	cd $(VENV)/typed && MDCLUSTER_COMPAT=off ../bin/lint-imports --config $(CURDIR)/setup.cfg --no-cache
-	$(BIN)/python -m tests.released_api.public_names
+	cd $(VENV)/typed && ../bin/lint-imports --config $(CURDIR)/setup.cfg --no-cache
 
 unit: extended-tools $(READY) ## pure functions, codecs, formats, drivers
 	$(UNIT) -m 'not soak'

@@ -1,16 +1,13 @@
-"""Entry points of the executables. They start faster by removing the `compat` import hook."""
+"""Entry points of the executables. Each imports only what its command needs."""
 
 import sys
 from importlib import import_module
-
-from mdcluster import compat
 
 _NODE_OPTIONS = {"--config", "--clusterips", "--name", "--log-format", "--reset-timing"}
 """With only these options, `mdclusterd` runs a node."""
 
 
 def _run_entry_point(module: str, function: str = "main") -> int:
-    compat.disable()
     code: int = getattr(import_module(f"mdcluster.{module}"), function)()
     return code
 
@@ -20,7 +17,6 @@ def mdclusterd() -> int:
         return _run_entry_point("daemon._failover.main")
     if {word.partition("=")[0] for word in sys.argv[1:] if word.startswith("-")} <= _NODE_OPTIONS:
         # Imports are most of a start. At normal priority, a busy host could be fenced meanwhile.
-        compat.disable()
         import_module("mdcluster.daemon.resources").tune_process()
         # The arrays of an earlier daemon are writing, and may share a lone CPU with these imports.
         with import_module("mdcluster.daemon._softirq_priority").lending_priority():

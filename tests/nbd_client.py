@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from mdcluster.compat import nbd_codec
 from mdcluster.md.nbd import protocol as proto
 from mdcluster.md.nbd.protocol import (
     Command,
@@ -34,6 +33,7 @@ from mdcluster.md.nbd.protocol import (
     Request,
 )
 from mdcluster.md.nbd.socket import StreamSocket
+from tests.support import nbd_codec
 from tests.timings import TIMEOUT_S
 
 _INFO_REPLIES_MAX: Final = 64

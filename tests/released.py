@@ -19,6 +19,7 @@ RELEASES = {
     "f248598c": ("0.9.0", 9),
 }
 """The reported version and the feature level of each release, by git commit."""
+PREVIOUS = list(RELEASES)[-1]
 ROOT = Path(__file__).parents[1]
 
 

@@ -49,7 +49,6 @@ class Launcher:
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
-                    env={**os.environ, "MDCLUSTER_COMPAT": "off"},
                     start_new_session=True,
                 )
         with suppress(OSError):  # At the daemon's real-time priority, it would delay heartbeats.

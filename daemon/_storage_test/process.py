@@ -50,7 +50,6 @@ class WorkerProcess:
             json.dumps(to_json(self._context)),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
-            env={**os.environ, "MDCLUSTER_COMPAT": "off"},
             limit=LINE_MAX_BYTES,
             process_group=0,  # Ctrl-C on the daemon's terminal is only for the daemon.
         )

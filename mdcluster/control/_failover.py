@@ -5,7 +5,6 @@ Modes, states and causes are plain strings, so that a client can show those of a
 
 from typing import Final, NamedTuple
 
-from mdcluster.control._later_fields import tuple_length
 from mdcluster.control._remembered import FailedStartInfo
 
 FAULT_TEXTS: Final = {
@@ -69,7 +68,6 @@ class ServiceFailure(NamedTuple):
     detail: str
 
 
-@tuple_length(17)
 class FailoverInfo(NamedTuple):
     """A group as the cluster has stored it. `docs/json/cluster.json` describes the fields."""
 

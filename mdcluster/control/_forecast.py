@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
-from mdcluster.control._later_fields import tuple_length
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.core.model.cures import Cure
 
@@ -54,7 +53,6 @@ class Note(NamedTuple):
     breaks_promise: bool = False
 
 
-@tuple_length(5)
 class WhatIfData(NamedTuple):
     verdict: str  # survives, unknown or stops
     columns: tuple[tuple[str, ...], ...]  # the names of the arrays that share all outcomes

@@ -9,7 +9,6 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from mdcluster.control._failover import FailoverInfo
-from mdcluster.control._later_fields import tuple_length
 from mdcluster.core.model.cures import Cure
 
 
@@ -63,7 +62,6 @@ class MemberStateName(StrEnum):
     FAULTY = "faulty"
 
 
-@tuple_length(13)
 class MemberInfo(NamedTuple):
     """One member. `path`, `major` and `minor` are '' and 0 if this node cannot find the device."""
 

@@ -2,8 +2,6 @@
 
 from typing import NamedTuple
 
-from mdcluster.control._later_fields import tuple_length
-
 
 class NodePlan(NamedTuple):
     node: str
@@ -20,7 +18,6 @@ class ChangePlan(NamedTuple):
     afterwards: tuple[str, ...] = ()  # automatic consequences, such as a recovery
 
 
-@tuple_length(5)
 class DryRunData(NamedTuple):
     writer: str
     changes: tuple[ChangePlan, ...]

@@ -11,7 +11,6 @@ from functools import cache
 from inspect import signature
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
-from mdcluster.control._later_fields import field_names
 from mdcluster.control.errors import ProtocolError
 
 STR_MAX = 8192
@@ -27,8 +26,7 @@ _TYPE_NAMES = {bool: "true or false", int: "an integer", float: "a number", str:
 
 def to_json(value: Any, *, omit_defaults: bool = False) -> Any:
     """Recursively convert named tuples and dataclasses to values that `json.dumps` accepts."""
-    is_named_tuple = hasattr(value, "_fields")
-    names = field_names(value) if is_named_tuple else getattr(value, "__dataclass_fields__", None)
+    names = getattr(value, "_fields", getattr(value, "__dataclass_fields__", None))
     if names is not None:
         if omit_defaults and (defaults := getattr(value, "_field_defaults", None)):
             names = [x for x in names if x not in defaults or getattr(value, x) != defaults[x]]

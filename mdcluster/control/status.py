@@ -5,7 +5,6 @@ from typing import NamedTuple
 
 from mdcluster.control._failover import FailoverInfo
 from mdcluster.control._forecast import ForecastStatus
-from mdcluster.control._later_fields import tuple_length
 from mdcluster.control._remembered import FailedFenceInfo
 from mdcluster.control.arrays import Health, WaitInfo
 
@@ -73,7 +72,6 @@ class SyncBudgetInfo(NamedTuple):
     parallel: bool = False  # True if arrays that share a disk sync at the same time
 
 
-@tuple_length(25)
 class ClusterStatus(NamedTuple):
     """The cluster as this node sees it. `writer` is '' while no writer is known."""
 

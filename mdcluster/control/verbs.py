@@ -11,7 +11,6 @@ or UUID. A device is given by path, by UUID, or by one of mdadm's keywords: `fai
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from mdcluster.control._later_fields import tuple_length
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.protocol import Request
@@ -334,7 +333,6 @@ class EraseArgs(NamedTuple):
     force: bool = False  # True also accepts a member of another cluster.
 
 
-@tuple_length(2)
 class NodeArgs(NamedTuple):
     proposal: str  # a unique ID for this request
     node: str
@@ -379,7 +377,6 @@ class SyncBudgetArgs(NamedTuple):
     parallel: bool | None = None  # True lets arrays that share a disk sync at the same time.
 
 
-@tuple_length(12)
 class FailoverArgs(NamedTuple):
     """Sets up or changes an array's failover. None keeps a setting; an empty value clears it."""
 
@@ -399,7 +396,6 @@ class FailoverArgs(NamedTuple):
     guests: tuple[str, ...] | None = None  # libvirt's domains, in starting order
 
 
-@tuple_length(3)
 class FailoverMoveArgs(NamedTuple):
     proposal: str  # a unique ID for this request
     array: str

@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-from mdcluster.control._later_fields import field_names
 from mdcluster.control.verbs import (
     ActionArgs,
     ChangeArgs,
@@ -41,7 +40,7 @@ def request_options(verb: Verb, args: ChangeArgs) -> str:
         words = ["--import-clone"]
     if isinstance(args, ActionArgs) and (args.until_s or args.resume):
         return "--scheduled-check"
-    for field in field_names(args):
+    for field in args._fields:
         value = getattr(args, field)
         if field in _UNLISTED_FIELDS or (field == "name" and isinstance(args, CreateArgs)):
             continue

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from mdcluster.tools.cli.verb_help import VERB_HELP
-from tests.released import RELEASES, ROOT
+from tests.released import PREVIOUS, ROOT
 from tests.transcript.comparison import differences, record
 from tests.transcript.rows import INTENDED, ROWS
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.cluster
 
 @pytest.mark.extended
 def test_only_intended_differences_from_the_last_release(tmp_path_factory):
-    old, new = record(tmp_path_factory.mktemp("t"), list(RELEASES)[-1])
+    old, new = record(tmp_path_factory.mktemp("t"), PREVIOUS)
     for row, code in ROWS.items():
         result = new[f"pipe: {row}"]
         assert not code.isdigit() or result["exit"] == int(code), (row, result)

@@ -12,12 +12,10 @@ from contextlib import suppress
 from pathlib import Path
 from uuid import UUID
 
-from mdcluster.compat import nbd_codec
 from mdcluster.config import clusterips
 from mdcluster.config.errors import ClusterFileError
 from mdcluster.config.keytext import encode_key
 from mdcluster.control import protocol, verbs
-from mdcluster.control._later_fields import field_names
 from mdcluster.control.errors import ProtocolError
 from mdcluster.core.messages import MESSAGES
 from mdcluster.md.nbd import protocol as nbd
@@ -27,6 +25,7 @@ from mdcluster.metadata.errors import DeviceLocation, MetadataError
 from mdcluster.runtime import store
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import WireError
+from tests.support import nbd_codec
 
 CODEC = Codec(MESSAGES)
 WHERE = DeviceLocation("fuzz")
@@ -59,9 +58,7 @@ def example(hint, choice=0):
     if issubclass(hint, enum.Enum):
         return list(hint)[choice % len(hint)]
     hints = typing.get_type_hints(hint)
-    names = (
-        field_names(hint) if issubclass(hint, tuple) else [f.name for f in dataclasses.fields(hint)]
-    )
+    names = hint._fields if issubclass(hint, tuple) else [f.name for f in dataclasses.fields(hint)]
     return hint(**{name: example(hints[name], choice) for name in names})
 
 

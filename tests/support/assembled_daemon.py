@@ -61,7 +61,7 @@ plug = '1'
 def daemon_source() -> Iterator[tuple[str, ast.Module]]:
     """Yield the path and the syntax tree of each module that may run in the daemon."""
     for path in sorted(file for top in ("daemon", "mdcluster") for file in (ROOT / top).rglob("*")):
-        if path.suffix == ".py" and "compat" not in path.parts[len(ROOT.parts) :]:
+        if path.suffix == ".py":
             yield str(path.relative_to(ROOT)), ast.parse(path.read_text())
 
 

@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from mdcluster.control._forecast import ForecastState, summary
-from mdcluster.control._later_fields import tuple_length
 from mdcluster.control._monitors import Channel, MonitorReport, MonitorsData, NodeMonitors
 from mdcluster.control.arrays import Health
 from mdcluster.control.checkup import (
@@ -38,7 +37,6 @@ class NodeCheckup(NamedTuple):
     clock_offset_ms: int = 0  # how far the node's clock is ahead of this host's
 
 
-@tuple_length(4)
 class Diagnosis(NamedTuple):
     verdict: str
     examined: tuple[str, ...]  # the nodes that returned a self-check

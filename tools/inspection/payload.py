@@ -6,13 +6,13 @@ from typing import Final
 
 import msgpack  # type: ignore[import-untyped]
 
-from mdcluster.compat.json_keys import STATE_KEYS
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model.cluster import Entry
 from mdcluster.errors import MdclusterError
 from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.metadata.errors import DamagedError, DeviceLocation
 from mdcluster.metadata.rings import PAYLOAD_BYTES_MAX
+from mdcluster.tools.inspection.json_keys import STATE_KEYS
 
 ITEMS_MAX: Final = 4096
 DEPTH_MAX: Final = 16

@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from mdcluster.control._later_fields import tuple_length
 from mdcluster.control.arrays import (
     ArrayStateName,
     Health,
@@ -61,7 +60,6 @@ _START_STOP_EVENTS: Final = ("NewArray", "DeviceDisappeared")
 _SPARE_STATES: Final = (MemberStateName.SPARE, MemberStateName.RECOVERING)
 
 
-@tuple_length(5)
 class Alert(NamedTuple):
     event: str  # the alert's name, such as "DegradedArray"
     device: str  # the array's device, or the cluster's name

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mdcluster.control._later_fields import field_names
 from mdcluster.control.arrays import ArrayDetail, MemberInfo, SyncInfo
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import ITEMS_MAX, STR_MAX, from_json, to_json
@@ -124,7 +123,7 @@ def test_garbage_arguments_end_in_a_clear_error(verb: Verb, args: dict[str, Any]
 @given(st.sampled_from(sorted(ARGS)), st.data())
 @settings(max_examples=200, deadline=None)
 def test_fields_of_a_wrong_kind_are_refused(verb: Verb, data: st.DataObject) -> None:
-    names = field_names(ARGS[verb])
+    names = ARGS[verb]._fields
     if not names:
         return
     args = {name: data.draw(JSON_VALUES) for name in names}

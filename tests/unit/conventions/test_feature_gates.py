@@ -15,7 +15,6 @@ SOURCES = {
     file: file.read_text()
     for top in ("mdcluster", "daemon", "tools")
     for file in (ROOT / top).rglob("*.py")
-    if file.parent.name != "compat"
 }
 RAID_LEVELS = (0, 1, 10)  # An array's `level` is its RAID level, which may be compared freely.
 BOUNDS = ("FIRST_FEATURE_LEVEL", "MAX_FEATURE_LEVEL")

@@ -36,12 +36,7 @@ from mdcluster.tools.render import dry_run
 from tests.unit.requests import kit
 
 ROOT = Path(__file__).parents[3]
-SOURCES = [
-    path
-    for top in ("mdcluster", "daemon", "tools")
-    for path in (ROOT / top).rglob("*.py")
-    if "compat" not in path.parts
-]
+SOURCES = [path for top in ("mdcluster", "daemon", "tools") for path in (ROOT / top).rglob("*.py")]
 CLASS_NAME = re.compile(r"[A-Z][a-z]+[A-Z]|_")
 DISK = "8a2d4b1c-0f3e-4a5b-9c6d-7e8f90a1b2c3"
 

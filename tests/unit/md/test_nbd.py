@@ -16,7 +16,6 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.compat import nbd_codec
 from mdcluster.errors import MdclusterError
 from mdcluster.md.nbd import protocol as proto
 from mdcluster.md.nbd.protocol import (
@@ -37,6 +36,7 @@ from tests.nbd_client import (
     NbdDisconnectedError,
     NbdRequestError,
 )
+from tests.support import nbd_codec
 from tests.unit.limits import LIMIT_S
 
 MIB = 1 << 20

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.compat import nbd_codec
-from mdcluster.compat.nbd_codec import Reply
 from mdcluster.md.nbd import protocol as proto
 from mdcluster.md.nbd.protocol import Command, CommandFlag, NbdProtocolError, Request
+from tests.support import nbd_codec
+from tests.support.nbd_codec import Reply
 
 U16 = st.integers(0, (1 << 16) - 1)
 U32 = st.integers(0, (1 << 32) - 1)

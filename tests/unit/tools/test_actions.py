@@ -4,7 +4,6 @@ import inspect
 
 import pytest
 
-from mdcluster.control._later_fields import field_names
 from mdcluster.control.verbs import ARGS, Verb
 from mdcluster.tools.cli.actions import ACTIONS, ACTIVATE_WITH_TIMEOUT, CallStyle
 from mdcluster.tools.cli.options import OptionKind, OptionSupport
@@ -32,4 +31,4 @@ def test_a_row_fits_its_function_and_its_verb(name):
     if action.call_style is CallStyle.STEP:
         assert set(action.flags) <= set(OPTIONS)
         fields = {word.replace("-", "_") for word in (action.subject, *action.flags) if word}
-        assert fields <= set(field_names(ARGS[Verb(action.verb)]))
+        assert fields <= set(ARGS[Verb(action.verb)]._fields)

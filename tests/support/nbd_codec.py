@@ -1,4 +1,4 @@
-"""The client's half of the NBD wire format, which `md.nbd.protocol` used to have."""
+"""The client's half of the NBD wire format."""
 
 from dataclasses import dataclass
 from typing import Final

@@ -3,45 +3,40 @@
 import dataclasses
 import json
 import lzma
-import pkgutil
 from pathlib import Path
 from typing import get_args, get_type_hints
 
 import pytest
 
-from mdcluster.compat.json_keys import STATE_KEYS
+from mdcluster.core.model.features import tag_of
 from mdcluster.metadata.errors import DeviceLocation
+from mdcluster.tools.inspection.json_keys import STATE_KEYS
 from mdcluster.tools.inspection.payload import committed_state
 from mdcluster.wire.codec import Codec
 from tests.fixtures.record_fields import ROOTS, by_name
+from tests.support.fingerprint import RELEASED_CLASS_NAMES
 
 FOLDERS = {5: "fc30869", 6: "level-6", 7: "level-7", 8: "level-8", 9: "level-9"}
-# The fixture of level 7 names the private modules in which these classes were defined.
-MOVED = {
-    f"mdcluster.core.model.{old}:{name}": f"mdcluster.core.{new}:{name}"
-    for old, new, names in (
-        ("_failover", "messages", "ServiceReport HostFenced"),
-        ("_failover", "model.changes", "SetFailover SetFailoverMode MoveFailover"),
-        ("_failover", "model.changes", "SetDrained AdvanceFailover"),
-        ("_syncs", "model.changes", "ResumeScrub SetCheckWindow MarkSyncStuck"),
-    )
-    for name in names.split()
-}
-pytestmark = pytest.mark.parametrize("level", FOLDERS)
+pytestmark = [pytest.mark.extended, pytest.mark.parametrize("level", FOLDERS)]
 
 
 def recorded(name, level):
-    fixture = Path(__file__).parents[1] / "fixtures" / FOLDERS[level] / "fields.jsonl.xz"
+    fixture = Path(__file__).parents[2] / "fixtures" / FOLDERS[level] / "fields.jsonl.xz"
     lines = map(json.loads, lzma.decompress(fixture.read_bytes()).splitlines())
     return [(bytes.fromhex(x["bytes"]), x["value"]) for x in lines if x["codec"] == name]
 
 
+def names_of(cls):
+    """Return the names that a fixture may have for this class."""
+    return cls.__name__, tag_of(cls), RELEASED_CLASS_NAMES.get(tag_of(cls))
+
+
 def assert_same(value, expected):
-    """Assert that `value` matches the fixture, which uses the released class and field names."""
+    """Assert that `value` matches the fixture. As in the codec, fields count by their position."""
     if isinstance(expected, dict):
-        assert type(value) is pkgutil.resolve_name(MOVED.get(expected["class"], expected["class"]))
-        for name, item in expected["fields"].items():
-            assert_same(getattr(value, name), item)
+        assert expected["class"].partition(":")[2] in names_of(type(value))
+        items = [getattr(value, field.name) for field in dataclasses.fields(value)]
+        assert_same(items[: len(expected["fields"])], list(expected["fields"].values()))
     elif isinstance(expected, list):
         for item, expected_item in zip(value, expected, strict=True):
             assert_same(item, expected_item)
