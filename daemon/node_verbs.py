@@ -18,11 +18,10 @@ from mdcluster.core.view import NodeView
 from mdcluster.daemon._storage_test.sessions import send_step
 from mdcluster.daemon.checks.bundle import SupportBundle
 from mdcluster.daemon.checks.checkup import CHECK_TIMEOUT_MS, NodeChecker
-from mdcluster.errors import MdclusterError
+from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers._monitor_reports import MonitorReports
 from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.md._interface import Driver
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_nodes
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.status import views

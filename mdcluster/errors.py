@@ -22,3 +22,9 @@ class MdclusterError(Exception):
         if isinstance(given, Reason):
             return given
         return Reason(self.default_code, str(self), cures=cures_of(given))
+
+
+class RequestError(MdclusterError):
+    """An invalid request. The message is one line that says what is wrong and what to do."""
+
+    default_code = Code.INVALID

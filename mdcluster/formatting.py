@@ -3,6 +3,7 @@
 import time
 from typing import Final
 
+_EXCERPT_MAX_CHARS: Final = 80
 _UNITS: Final = ((1 << 31, "M", 20, 10**6), (1 << 41, "G", 30, 10**9), (None, "T", 40, 10**12))
 
 
@@ -12,6 +13,12 @@ def printable(text: str) -> str:
         char if char.isprintable() else char.encode("unicode_escape", "surrogatepass").decode()
         for char in text
     )
+
+
+def excerpt(text: str) -> str:
+    """Shorten a user's input and escape all but ASCII, so that a message can quote it."""
+    cut = text if len(text) <= _EXCERPT_MAX_CHARS else text[: _EXCERPT_MAX_CHARS - 3] + "..."
+    return ascii(cut)[1:-1]
 
 
 def plural(count: int, noun: str) -> str:

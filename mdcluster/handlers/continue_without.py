@@ -12,11 +12,10 @@ from mdcluster.core.model.ids import CLUSTER_KEY, DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.quorum.waiver import sole_peer
 from mdcluster.core.view import NodeView
-from mdcluster.errors import MdclusterError
+from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.ownership import adopted_elsewhere_message
 from mdcluster.members.survivor import has_newer_commit, write_continue_without_mark
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_nodes
 from mdcluster.status.views import node_names
 from mdcluster.workers import Workers

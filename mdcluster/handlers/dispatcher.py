@@ -13,7 +13,7 @@ from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import Args, ContinueWithoutArgs, Verb
 from mdcluster.core.effects import ClientReply
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
-from mdcluster.errors import MdclusterError
+from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers._failover.commands import FailoverCommands
 from mdcluster.handlers._forecast.lookout import Lookout
 from mdcluster.handlers.continue_without import ContinueWithoutRequest
@@ -24,7 +24,6 @@ from mdcluster.handlers.proposals import Proposals
 from mdcluster.handlers.queries import Queries
 from mdcluster.handlers.shutdown import Shutdown
 from mdcluster.requests._failover.changes import FAILOVER_VERBS
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.requests import BUILDERS
 from mdcluster.runtime import attribution, observe
 from mdcluster.status import dry_run

@@ -10,7 +10,7 @@ from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
-from mdcluster.requests.errors import RequestError
+from mdcluster.errors import RequestError
 from mdcluster.requests.names import find_nodes
 from mdcluster.status import views
 

@@ -14,8 +14,7 @@ from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
-from mdcluster.errors import MdclusterError
-from mdcluster.requests.errors import RequestError
+from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.runtime import observe
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.status import views

@@ -33,6 +33,8 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.errors import RequestError
+from mdcluster.formatting import excerpt
 from mdcluster.handlers._forecast.lookout import Lookout
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
@@ -40,9 +42,8 @@ from mdcluster.md.kernel import _udev
 from mdcluster.md.kernel.driver import KernelDriver
 from mdcluster.requests.build import DEVICE_KEYWORDS
 from mdcluster.requests.change_request import ChangeRequest, Changes
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.exclusive import deactivation_note
-from mdcluster.requests.names import find_array, printable
+from mdcluster.requests.names import find_array
 from mdcluster.requests.requests import RequestBuilder
 from mdcluster.runtime.effects.snapshots import LocalSnapshots
 from mdcluster.status import dry_run, views
@@ -283,7 +284,7 @@ class Proposals:
         # The equality of the arguments would ignore their later fields, such as a drain's `force`.
         if to_json(original) != to_json((verb, args)):
             raise RequestError(
-                f"proposal id {printable(proposal)} was used for another change; use a new one"
+                f"proposal id {excerpt(proposal)} was used for another change; use a new one"
             )
         return requests
 

@@ -28,6 +28,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, NodeI
 from mdcluster.core.model.reasons import Reason, reason_of
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
 from mdcluster.handlers import _check_windows
 from mdcluster.handlers._forecast.monitor import ForecastMonitor
 from mdcluster.handlers.fork_monitor import ForkMonitor
@@ -35,7 +36,6 @@ from mdcluster.handlers.health_monitor import HealthMonitor, with_paths_in_advic
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.md.driver import ArrayStatus
 from mdcluster.mesh.roster import LinkState, LinkStatus
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_snapshot
 from mdcluster.runtime import observe
 from mdcluster.runtime.effects.snapshots import LocalSnapshots

@@ -9,9 +9,9 @@ from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
 from mdcluster.md._interface import Driver
 from mdcluster.md.driver import DriverError
-from mdcluster.requests.errors import RequestError
 from mdcluster.runtime.wait_exchange import ShutdownRequest, WaitExchange
 from mdcluster.status import views
 from mdcluster.status._failover.groups import infos

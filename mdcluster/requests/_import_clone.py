@@ -17,11 +17,11 @@ from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules._copies.twins import Clone, naming_refusal
 from mdcluster.core.view import NodeView
 from mdcluster.devnames import array_name_of
+from mdcluster.errors import RequestError
 from mdcluster.members.claims import why_not_claim
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.change_request import ChangeRequest, Changes
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.exclusive import with_local_owner
 from mdcluster.requests.names import describe_membership
 from mdcluster.status.views import array_states

@@ -29,12 +29,13 @@ from mdcluster.core.rules.creation import why_not_erase
 from mdcluster.core.rules.geometry import copies_of, survives_without
 from mdcluster.core.rules.hints import forget_command, remove_command
 from mdcluster.core.rules.statecheck import bitmap_problem
+from mdcluster.errors import RequestError
+from mdcluster.formatting import excerpt
 from mdcluster.members.claims import describe_overwritten_data, why_not_claim
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.ownership import adopted_elsewhere_message
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.forced_start import changes_before_start
 from mdcluster.requests.names import (
     describe_membership,
@@ -42,7 +43,6 @@ from mdcluster.requests.names import (
     find_member,
     find_node,
     parse_uuid,
-    printable,
 )
 from mdcluster.requests.resize import resize, unused_room_warning
 
@@ -88,7 +88,7 @@ def devices_named(
 def scan_of(name: str, scans: DeviceScans) -> DeviceScan:
     seen = scans.get(name)
     if seen is None:
-        raise RequestError(f"{printable(name)} is not an absolute device path")
+        raise RequestError(f"{excerpt(name)} is not an absolute device path")
     if seen.problem:
         raise RequestError(seen.problem)
     return seen
@@ -108,14 +108,14 @@ def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], scans: DeviceScan
     state = _array_to_start(args, arrays, scans)
     if args.uuid is not None and parse_uuid(args.uuid) != parse_uuid(state.uuid):
         raise RequestError(
-            f"array {state.name} has the UUID {state.uuid}, not {printable(args.uuid)}: not started"
+            f"array {state.name} has the UUID {state.uuid}, not {excerpt(args.uuid)}: not started"
         )
     listed = set()
     for name in args.devices:
         seen = scan_of(name, scans)
         array, device = seen.ids_if_overwritten or (seen.array, seen.device)
         if array is None or parse_uuid(array) != parse_uuid(state.uuid):
-            cause = f"{printable(name)} is not a member of array {state.name}"
+            cause = f"{excerpt(name)} is not a member of array {state.name}"
             raise RequestError(prefixed(cause, _describe_array_of(seen, arrays)))
         refusal = naming_refusal(seen.path, seen.twin)
         if refusal and (args.force or not state.running or not _lists_original(seen, scans)):
@@ -136,7 +136,7 @@ def _lists_original(clone: DeviceScan, scans: DeviceScans) -> bool:
 
 
 def _no_in_sync_member_refusal(state: ArrayState, devices: Sequence[str]) -> Reason:
-    name, paths = state.name, " ".join(map(printable, devices))
+    name, paths = state.name, " ".join(map(excerpt, devices))
     return Reason(
         Code.PREPARE_FAILED,
         f"cannot start {name} from {paths}, even with --force: no member in sync is named",
@@ -158,9 +158,7 @@ def _array_to_start(
         if not args.devices:
             raise
         name = args.devices[0]
-        text = Hint(
-            f"{error}; {printable(name)}: ", _describe_array_of(scan_of(name, scans), arrays)
-        )
+        text = Hint(f"{error}; {excerpt(name)}: ", _describe_array_of(scan_of(name, scans), arrays))
         raise RequestError(text) from None
 
 
@@ -336,7 +334,7 @@ def grow(
         warning = unused_room_warning(state, scans.values()) if args.size_max else ""
         return (*steps, replace(last, warning=warning))
     if repeated := [name for name in args.devices if args.devices.count(name) > 1]:
-        raise RequestError(f"{printable(repeated[0])} is named twice")
+        raise RequestError(f"{excerpt(repeated[0])} is named twice")
     names = [name for name in args.devices if not _was_added(args, state, scans.get(name))]
     requests = _add_all(names, args, arrays, scans, new_uuid)
     if requests and state.raid_disks == args.raid_disks:
@@ -348,7 +346,7 @@ def grow(
 
 def wants_bitmap(kind: str) -> bool:
     if kind not in ("internal", "none"):
-        raise RequestError(f"unknown bitmap {printable(kind)}; use internal or none")
+        raise RequestError(f"unknown bitmap {excerpt(kind)}; use internal or none")
     return kind == "internal"
 
 
@@ -521,10 +519,8 @@ def admit(
     node = find_node(names, connected, args.node)
     name = names[node]
     if cluster.voter_named(name) is None:
-        raise RequestError(
-            f"node {printable(name)} is not a voter of this cluster; check clusterips"
-        )
+        raise RequestError(f"node {excerpt(name)} is not a voter of this cluster; check clusterips")
     if node not in connected:  # An offline UUID may be that of the host that was replaced.
-        cause = f"node {printable(name)} does not answer: start its daemon, then admit it"
+        cause = f"node {excerpt(name)} does not answer: start its daemon, then admit it"
         raise RequestError(Reason(Code.CONFLICT, cause))
     return ChangeRequest(changes.BindVoter(name, node, replace=True))

@@ -22,6 +22,8 @@ from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.core.rules.sync.bad_sectors import unreadable_limit_problem
 from mdcluster.devnames import array_name_of
+from mdcluster.errors import RequestError
+from mdcluster.formatting import excerpt
 from mdcluster.members.claims import why_not_claim
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata import bitmap
@@ -39,8 +41,7 @@ from mdcluster.metadata.layout import (
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.build import UuidFactory, scan_of, wants_bitmap
 from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
-from mdcluster.requests.errors import RequestError
-from mdcluster.requests.names import parse_uuid, printable
+from mdcluster.requests.names import parse_uuid
 from mdcluster.requests.stale import roles_to_recover
 
 
@@ -167,7 +168,7 @@ def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> 
             f"{len(args.devices)} of {wanted}"
         )
     if problem:
-        raise RequestError(prefixed(f"cannot create {printable(name)}", problem))
+        raise RequestError(prefixed(f"cannot create {excerpt(name)}", problem))
 
 
 def _array_uuid(text: str | None, new_uuid: UuidFactory) -> UUID:
@@ -175,7 +176,7 @@ def _array_uuid(text: str | None, new_uuid: UuidFactory) -> UUID:
         return new_uuid()
     uuid = parse_uuid(text)
     if uuid is None:
-        raise RequestError(f"{printable(text)} is not a UUID: expected 32 hex digits")
+        raise RequestError(f"{excerpt(text)} is not a UUID: expected 32 hex digits")
     return uuid
 
 
@@ -189,7 +190,7 @@ def _devices_of(args: CreateArgs, scans: DeviceScans) -> list[DeviceScan | None]
             found.append(None)
             continue
         if name in names:
-            raise RequestError(f"{printable(name)} is named twice")
+            raise RequestError(f"{excerpt(name)} is named twice")
         names.add(name)
         found.append(scan_of(name, scans))
     if not names:
@@ -207,7 +208,7 @@ def _chunk_and_layout(args: CreateArgs) -> tuple[int, int]:
     if not problem and max(chunk, args.size_sectors or 0) > SECTORS_MAX:
         problem = "chunk or size is out of range"
     if problem:
-        raise RequestError(f"cannot create {printable(args.name)}: {problem}")
+        raise RequestError(f"cannot create {excerpt(args.name)}: {problem}")
     return chunk, layout
 
 

@@ -9,8 +9,8 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
 from mdcluster.requests.change_request import ChangeRequest, Changes
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array
 from mdcluster.status.views import array_states, node_names
 

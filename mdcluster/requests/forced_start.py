@@ -21,9 +21,9 @@ from mdcluster.core.model.ranges import difference, union
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.data_loss import is_dispensable
 from mdcluster.core.rules.sync.bad_sectors import ranges_within_limit
+from mdcluster.errors import RequestError
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
-from mdcluster.requests.errors import RequestError
 
 
 def changes_before_start(

@@ -15,12 +15,13 @@ from mdcluster.core.model.refusal_texts import FORCE_HINT
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.forks import is_forked, state_of_half
 from mdcluster.core.rules.geometry import survives_without
+from mdcluster.errors import RequestError
+from mdcluster.formatting import excerpt
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector, ForkedMember
 from mdcluster.requests import build
 from mdcluster.requests.change_request import ChangeRequest, Changes
-from mdcluster.requests.errors import RequestError
-from mdcluster.requests.names import find_array, printable
+from mdcluster.requests.names import find_array
 
 _ForkPlan = tuple[list[ArrayChange], list[DeviceScan]]
 """The changes that keep one side of a split brain, and the other side's devices to add anew."""
@@ -40,7 +41,7 @@ async def resolve_fork(
         cause = f"no disk that this node sees is forked from {state.name}"
         raise RequestError(Reason(Code.CONFLICT, cause, "see mdcadm --why on each node"))
     if all(seen.identity != keep.identity for seen in members):
-        cause = f"{printable(args.keep)} is not a member of either half of {state.name}"
+        cause = f"{excerpt(args.keep)} is not a member of either half of {state.name}"
         raise RequestError(Reason(Code.NOT_FOUND, cause, "see mdcinspect compare"))
     chosen = next((one for one in forked if one.device == keep.device), None)
     if chosen is None:

@@ -11,19 +11,14 @@ from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._copies.twins import naming_refusal
 from mdcluster.devnames import array_name_of, kernel_names
+from mdcluster.errors import RequestError
+from mdcluster.formatting import excerpt
 from mdcluster.members.discovery.device_scan import DeviceScan
-from mdcluster.requests.errors import RequestError
 
 _HEX_UUID = re.compile(r"[0-9a-fA-F]{32}")
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SEPARATORS = str.maketrans("", "", ":.- ")
-_INPUT_MAX_CHARS = 80
 _LISTED_ARRAYS_MAX = 64
-
-
-def printable(text: str) -> str:
-    cut = text if len(text) <= _INPUT_MAX_CHARS else text[: _INPUT_MAX_CHARS - 3] + "..."
-    return ascii(cut)[1:-1]
 
 
 def parse_uuid(text: str) -> UUID | None:
@@ -102,12 +97,12 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
     if matches:
         names = " or ".join(sorted(state.name for state in matches))
         raise RequestError(
-            f"several arrays have the name {printable(text)} in their superblocks; use {names}"
+            f"several arrays have the name {excerpt(text)} in their superblocks; use {names}"
         )
     names = ", ".join(sorted(state.name for state in known)[:_LISTED_ARRAYS_MAX]) or "none"
     if len(known) > _LISTED_ARRAYS_MAX:
         names += f" and {len(known) - _LISTED_ARRAYS_MAX} more"
-    cause = f"there is no array {printable(text)} in this cluster; its arrays are: {names}"
+    cause = f"there is no array {excerpt(text)} in this cluster; its arrays are: {names}"
     raise RequestError(Reason(Code.NOT_FOUND, cause))
 
 
@@ -134,7 +129,7 @@ def find_nodes(names: Mapping[NodeId, str], text: str) -> tuple[NodeId, ...]:
     if found:
         return found
     known = ", ".join(sorted(names.values())) or "none"
-    cause = f"there is no node {printable(text)}; the known nodes are: {known}"
+    cause = f"there is no node {excerpt(text)}; the known nodes are: {known}"
     raise RequestError(Reason(Code.NOT_FOUND, cause))
 
 
@@ -160,7 +155,7 @@ def find_member(
     why = f": {describe_membership(seen)}" if seen is not None else ""
     if seen and seen.array is not None and parse_uuid(seen.array) == parse_uuid(state.uuid):
         why = Hint(": it was removed; to add it, run ", mdcadm(state.name, "--add", text))
-    cause = Hint(f"{printable(text)} is not a member of array {state.name}", why)
+    cause = Hint(f"{excerpt(text)} is not a member of array {state.name}", why)
     raise RequestError(Reason(Code.NOT_FOUND, cause))
 
 
@@ -168,10 +163,10 @@ def describe_membership(seen: DeviceScan) -> str:
     superblock, header = seen.superblock, seen.header
     if superblock is None:
         return seen.problem or f"it has {seen.md_problem or 'no superblock'}"
-    array = f"array {printable(superblock.set_name)} ({superblock.set_uuid})"
+    array = f"array {excerpt(superblock.set_name)} ({superblock.set_uuid})"
     if not superblock.has_guard_bit:
         return f"it is a member of the plain {array}"
-    cluster = " of a cluster" if header is None else f" of cluster {printable(header.cluster_name)}"
+    cluster = " of a cluster" if header is None else f" of cluster {excerpt(header.cluster_name)}"
     return f"it is a member of {array}{cluster}"
 
 

@@ -7,8 +7,8 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import AddMember, CreateArray, NewMember, ReAddMember
 from mdcluster.core.model.reasons import prefixed
 from mdcluster.core.rules.site_placement import placement_problem
+from mdcluster.errors import RequestError
 from mdcluster.requests.change_request import ChangeRequest
-from mdcluster.requests.errors import RequestError
 
 
 @dataclass(frozen=True, slots=True)

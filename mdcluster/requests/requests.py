@@ -32,7 +32,8 @@ from mdcluster.core.rules._copies.twins import Clone
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.view import NodeView
 from mdcluster.devnames import array_name_of
-from mdcluster.errors import MdclusterError
+from mdcluster.errors import MdclusterError, RequestError
+from mdcluster.formatting import excerpt
 from mdcluster.members.adoption import stand_in_paths
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
@@ -49,10 +50,9 @@ from mdcluster.requests._failover.changes import (
 from mdcluster.requests._import_clone import import_clone
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.creation import create_or_replace
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.exclusive import exclusive_change, with_local_owner
 from mdcluster.requests.forks import resolve_fork
-from mdcluster.requests.names import find_array, find_member, printable, replace_uuids_with_paths
+from mdcluster.requests.names import find_array, find_member, replace_uuids_with_paths
 from mdcluster.requests.placement import MemberOptions, new_member_paths, with_placement
 from mdcluster.requests.scope import with_scope
 from mdcluster.status._failover.cures import adapt_refusal
@@ -323,7 +323,7 @@ class RequestBuilder:
     async def _adopt(self, _verb: Verb, args: verbs.AdoptArgs) -> Changes:
         paths = tuple(dict.fromkeys(args.devices))
         if bad := [path for path in paths if not path.startswith("/")]:
-            raise RequestError(f"{printable(bad[0])} is not an absolute device path")
+            raise RequestError(f"{excerpt(bad[0])} is not an absolute device path")
         if not 0 < len(paths) <= MEMBERS_MAX:
             raise RequestError(f"{len(paths)} devices to adopt; expected 1 to {MEMBERS_MAX}")
         if args.clone:

@@ -5,8 +5,8 @@ from dataclasses import replace
 from mdcluster.control.verbs import Scope
 from mdcluster.core.model.changes import StartArray, StopArray
 from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
 from mdcluster.requests.change_request import ChangeRequest
-from mdcluster.requests.errors import RequestError
 
 
 def with_scope(request: ChangeRequest, scope: Scope, view: NodeView) -> ChangeRequest:

@@ -13,9 +13,10 @@ from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules._copies.survivors import split_warning
 from mdcluster.core.view import NodeView
 from mdcluster.devnames import array_name_of
+from mdcluster.errors import RequestError
+from mdcluster.formatting import excerpt
 from mdcluster.requests.change_request import ChangeRequest, DeviceScans
-from mdcluster.requests.errors import RequestError
-from mdcluster.requests.names import find_array, find_member, find_snapshot, printable
+from mdcluster.requests.names import find_array, find_member, find_snapshot
 from mdcluster.status.views import array_states, connected_nodes, node_names
 
 Paths = Mapping[DeviceId, str]
@@ -46,7 +47,7 @@ def snapshot_change(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Cha
     if found is None:
         if isinstance(args, RejoinArgs):
             known = ", ".join(s.snapshot.name for s in array_states(view) if s.snapshot) or "none"
-            cause = f"there is no snapshot {printable(args.array)} in this cluster"
+            cause = f"there is no snapshot {excerpt(args.array)} in this cluster"
             raise RequestError(Reason(Code.NOT_FOUND, cause, f"its snapshots are: {known}"))
         return None
     state, snapshot = found

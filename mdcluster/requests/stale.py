@@ -12,10 +12,10 @@ from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.rules._copies.reads import distrusted
 from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.hints import destroy_hint
+from mdcluster.errors import RequestError
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata.scan import EVENT_MARGIN
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
-from mdcluster.requests.errors import RequestError
 
 
 def roles_to_recover(

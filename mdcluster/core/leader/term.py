@@ -6,6 +6,7 @@ outlives the term is in `WriterMemory`."""
 
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Protocol
 
 from mdcluster.core import events, messages
 from mdcluster.core.env import Env, TimerKey
@@ -54,7 +55,6 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.model.waits import Wait
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import StableState, without_released
 from mdcluster.core.rules._fitness import Condition
 from mdcluster.core.rules.cluster.voters import bootstrap_entry, with_writer
@@ -70,6 +70,14 @@ _REFRESHED_ARRAYS_MAX = 15
 """With more arrays, the writer refreshes only one per period. Nodes ask for those they write to."""
 
 
+class WitnessReconciler(Protocol):
+    """The writer's view of `ties/witness_setup.py`, which belongs to a higher layer."""
+
+    def reconcile(self, commits: Commits) -> None: ...
+
+    def keeps_quorum(self, cluster: ClusterState) -> bool: ...
+
+
 class WriterTerm:
     """The parts that exist only while this node is the writer. `WriterMemory` outlasts them."""
 
@@ -82,7 +90,7 @@ class WriterTerm:
         memory: WriterMemory,
         *,
         upgrade: Upgrade,
-        witness_setup: WitnessSetup,
+        witness_setup: WitnessReconciler,
         replica: Replica,
         suspensions: Suspensions,
         departures: Departures,

@@ -13,13 +13,12 @@ from collections.abc import Callable
 from mdcluster.core.effects import ForgetPrepared, PrepareDevices, ProbeMember
 from mdcluster.core.env import Env
 from mdcluster.core.events import Prepared, Probed
-from mdcluster.core.leader.commit.rounds import ENDED_ROUNDS_KEPT_MAX
 from mdcluster.core.local.departures import SHUTTING_DOWN, Departures
 from mdcluster.core.local.split_pause import SplitPauses
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.messages import Abandon, Prepare, PrepareReply, Probe, ProbeReply
 from mdcluster.core.model.cures import mdcadm
-from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.ids import ENDED_ROUNDS_KEPT_MAX, ArrayId, DeviceId, Incarnation, NodeId
 
 TIMER = "prepared"
 _PROBES_MAX = 4  # for each member

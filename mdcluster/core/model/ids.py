@@ -26,6 +26,8 @@ TOMBSTONES_MAX = 128
 
 RECENT_PROPOSALS_MAX = 64
 """How many proposal IDs an entry keeps, so that a retried proposal is not executed twice."""
+ENDED_ROUNDS_KEPT_MAX = 4 * ARRAYS_MAX
+"""How many ended prepare rounds a node remembers, so that it recognises their late messages."""
 
 
 @dataclass(frozen=True, slots=True, order=True)

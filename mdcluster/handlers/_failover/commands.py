@@ -16,6 +16,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
 from mdcluster.handlers._failover import migrations
 from mdcluster.handlers._failover.configuring import Checked, Configurator
 from mdcluster.handlers._failover.goals import COLD_HINT, Goal
@@ -24,7 +25,6 @@ from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import TAKE_EFFECT_TIMEOUT_S, Proposals
 from mdcluster.requests._failover.changes import AnyFailoverArgs, node_name
 from mdcluster.requests.change_request import ChangeRequest
-from mdcluster.requests.errors import RequestError
 from mdcluster.status._failover.groups import info_of, infos
 from mdcluster.status.views import WRITER_ROLE
 

@@ -14,6 +14,7 @@ from mdcluster.core.model.changes import SetFailover, StartArray
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
 from mdcluster.handlers._failover import candidates, guests, live_changes, stacks
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests._failover import changes, layout
@@ -21,7 +22,6 @@ from mdcluster.requests._failover.differences import unrecorded
 from mdcluster.requests._failover.mount_warnings import mount_warnings
 from mdcluster.requests._failover.stacks import AUTO, Stack
 from mdcluster.requests.change_request import ChangeRequest, Changes
-from mdcluster.requests.errors import RequestError
 from mdcluster.status._failover.groups import array_names
 from mdcluster.status.views import array_states
 

@@ -8,8 +8,8 @@ from mdcluster.control.verbs import Verb
 from mdcluster.core.model._failover import FAILURES_MAX, Cause, Mode, Phase, Stage
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.errors import RequestError
 from mdcluster.requests._failover.changes import MODE_BY_VERB
-from mdcluster.requests.errors import RequestError
 from mdcluster.status._failover.groups import wait_of
 from mdcluster.status._failover.guests import reunion
 

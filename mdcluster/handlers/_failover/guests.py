@@ -10,11 +10,10 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._failover import group_of
 from mdcluster.core.view import NodeView
-from mdcluster.errors import MdclusterError
+from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers._failover.candidates import candidates_of, merged
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests._failover.guests import Draft, Prepared
-from mdcluster.requests.errors import RequestError
 from mdcluster.status.views import node_names
 
 _TIMEOUT_S: Final = 150.0

@@ -28,11 +28,10 @@ from mdcluster.core.rules._forecast.outcomes import (
     Outcome,
     Verdict,
 )
-from mdcluster.errors import MdclusterError
+from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers._forecast.monitor import ForecastMonitor, compute, is_small
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests.change_request import ChangeRequest, Changes
-from mdcluster.requests.errors import RequestError
 from mdcluster.status._forecast import risks, situations
 from mdcluster.status._forecast.words import no_quorum
 

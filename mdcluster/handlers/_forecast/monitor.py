@@ -29,10 +29,10 @@ from mdcluster.core.rules._forecast.facts import Situation
 from mdcluster.core.rules._forecast.forecast import double_losses, forecast, losses
 from mdcluster.core.rules._forecast.outcomes import Loss, LossKind
 from mdcluster.core.timing import Timing
+from mdcluster.errors import RequestError
 from mdcluster.handlers._forecast.exchange import FactExchange
 from mdcluster.handlers._forecast.probation import Probation
 from mdcluster.handlers.node_access import NodeAccess
-from mdcluster.requests.errors import RequestError
 from mdcluster.status._forecast import risks, situations, table
 from mdcluster.status._forecast.words import Words
 from mdcluster.status.health import PROBLEMS_MAX

@@ -4,19 +4,23 @@ Each step that an earlier daemon can have left half done shows in md, in a gate 
 file. Most of them suspend the array's writes first.
 """
 
-from typing import TYPE_CHECKING
-
 from mdcluster.core.liveness._write_grace import is_steady
 from mdcluster.core.model.array import ArrayState
+from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.error_gates.state import GatePhase
+from mdcluster.md.kernel.parts.roles import MemberRoles
+from mdcluster.md.kernel.parts.suspended_ranges import SuspendedRanges
 
-if TYPE_CHECKING:
-    from mdcluster.md.kernel.array import KernelArray
 
-
-def was_left_steady(array: "KernelArray", stored: ArrayState) -> bool:
-    md, table = array.md, array.table
+def was_left_steady(
+    stored: ArrayState,
+    md: ArrayDevice,
+    table: MemberTable,
+    ranges: SuspendedRanges,
+    roles: MemberRoles,
+) -> bool:
     in_use = {m.device: "in_sync" in m.dir.flags for m in table.members.values() if not m.failed}
     shape = md.state.raid_disks, md.state.size_sectors, md.visible_sectors
     return (
@@ -27,7 +31,7 @@ def was_left_steady(array: "KernelArray", stored: ArrayState) -> bool:
         and md.dir.read("sync_action") == "frozen"
         and md.dir.read("sync_max") == "0"
         and md.dir.sync_completed_sectors is None
-        and not (array.ranges.lacks_bitmap or array.roles.replaced_members())
+        and not (ranges.lacks_bitmap or roles.replaced_members())
         and not (table.failed_since_unblock or table.pending_failure())
         and all(map(_is_gate_at_rest, table.members.values()))
         and md.dir.state in ("active", "active-idle")

@@ -497,7 +497,7 @@ class KernelArray:
 
     def keep_writing_if_steady(self, stored: ArrayState) -> None:
         """Call this after `inherit`. If the array is steady, it then needs no `quiesce`."""
-        if not was_left_steady(self, stored):
+        if not was_left_steady(stored, self.md, self.table, self.ranges, self.roles):
             return
         self.ranges.requested_sectors = (0, 0)
         self.admission.writes_allowed = self.was_inherited_steady = True

@@ -20,10 +20,10 @@ from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules._failover import group_of, settings_refusal
 from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
 from mdcluster.requests._failover import values
 from mdcluster.requests._failover.guests import guest_names
 from mdcluster.requests._failover.stacks import AUTO, Stack, with_stack
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, find_nodes
 from mdcluster.status.views import array_states, connected_nodes, node_names
 

@@ -19,10 +19,10 @@ from mdcluster.core.model._failover import (
 )
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.errors import RequestError
 from mdcluster.requests._failover import layout, values
 from mdcluster.requests._failover.layout import ArrayNames
 from mdcluster.requests._failover.mount_options import flags
-from mdcluster.requests.errors import RequestError
 
 AUTO: Final = "auto"
 MOUNT_FIRST: Final = "activate the arrays on one node, mount every volume, and give --mount=auto"

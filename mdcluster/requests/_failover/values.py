@@ -5,8 +5,8 @@ import re
 from typing import Final
 
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.requests.errors import RequestError
-from mdcluster.requests.names import printable
+from mdcluster.errors import RequestError
+from mdcluster.formatting import excerpt
 
 NFS_UNIT: Final = "nfs-server.service"
 TRIGGER_SUFFIXES: Final = (".timer", ".socket", ".path")
@@ -39,7 +39,7 @@ _UNIT_TYPES: Final = (
 
 
 def _invalid(what: str, text: str, hint: str) -> RequestError:
-    return RequestError(Reason(Code.INVALID, f"invalid {what} '{printable(text)}'", hint))
+    return RequestError(Reason(Code.INVALID, f"invalid {what} '{excerpt(text)}'", hint))
 
 
 def _check_text(what: str, text: str) -> None:

@@ -19,11 +19,11 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.snapshots import snapshot_array
 from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
 from mdcluster.md._interface import Driver
 from mdcluster.md.driver import ArrayBusyError
 from mdcluster.md.plan import Start, run_steps
 from mdcluster.members.members import MemberDisks
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_snapshot
 from mdcluster.requests.snapshots import named_snapshot
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS

@@ -25,7 +25,7 @@ from mdcluster.core.model.changes import Change, DryRunPlan, FailMember, Planned
 from mdcluster.core.model.features import tag_of
 from mdcluster.daemon.checks import bundle
 from mdcluster.daemon.node_verbs import NodeVerbs
-from mdcluster.requests.errors import RequestError
+from mdcluster.errors import RequestError
 from mdcluster.runtime import observe
 from mdcluster.status.differences import DisplayNames
 from mdcluster.status.dry_run import describe_plan

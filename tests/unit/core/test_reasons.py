@@ -12,7 +12,7 @@ from mdcluster.control.verbs import AssembleArgs, Verb, build_request, parse_arg
 from mdcluster.core.messages import MESSAGES, PrepareReply
 from mdcluster.core.model import refusal_texts
 from mdcluster.core.model.reasons import Code, Reason, prefixed
-from mdcluster.requests.errors import RequestError
+from mdcluster.errors import RequestError
 from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.wire.codec import Codec
 

@@ -39,10 +39,10 @@ from mdcluster.core.timing import Timing
 from mdcluster.daemon._failover import check
 from mdcluster.daemon._failover.check import host_problems
 from mdcluster.daemon._forecast.periodic import PeriodicCheck
+from mdcluster.errors import RequestError
 from mdcluster.handlers._forecast import monitor
 from mdcluster.handlers._forecast.lookout import Lookout
 from mdcluster.requests.change_request import ChangeRequest
-from mdcluster.requests.errors import RequestError
 from mdcluster.status._forecast import risks, situations, table
 from mdcluster.status._forecast.words import Words
 from mdcluster.tools.live._alerting.reminders import INTERVAL_MS, Reminders

@@ -162,7 +162,8 @@ def test_a_steady_array_has_its_error_gates_at_rest(host, phase, redirects):
             state=GateState(GatePolicy(), phase),
             device=SimpleNamespace(redirects_reads=redirects),
         )
-        assert was_left_steady(found, DEGRADED) == (phase is at_rest and not redirects)
+        is_steady = was_left_steady(DEGRADED, found.md, found.table, found.ranges, found.roles)
+        assert is_steady == (phase is at_rest and not redirects)
         one.gate = None
 
 

@@ -25,11 +25,11 @@ from mdcluster.core.rules._copies.twins import (
 )
 from mdcluster.core.rules.hints import restore_mirror_hint
 from mdcluster.core.rules.snapshots import new_snapshot
+from mdcluster.errors import RequestError
 from mdcluster.handlers._clone_monitor import clone_waits
 from mdcluster.members import _overwriting
 from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.errors import MembersError
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.requests import RequestBuilder
 from tests.unit.md.driver_suite import unfinished_repair
 from tests.unit.members import kit

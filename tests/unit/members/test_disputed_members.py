@@ -8,9 +8,9 @@ import pytest
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import Mismatch, SyncKind
 from mdcluster.core.rules._copies.reads import sync_sources
+from mdcluster.errors import RequestError
 from mdcluster.members.adoption import plan_adoption, read_plain_member
 from mdcluster.members.discovery.device_scan import scan_device
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.stale import roles_to_recover
 from mdcluster.tools.mdcinspect import main
 from tests.unit.members.kit import ARRAY, INCARNATIONS, device, entry, state_after

@@ -40,6 +40,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, NodeId
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.errors import RequestError
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.slots import area_layout
 from mdcluster.metadata.cluster_area import AreaHeader
@@ -47,7 +48,6 @@ from mdcluster.metadata.superblock import SECTOR, Superblock
 from mdcluster.requests import build, creation
 from mdcluster.requests.build import MemberPaths
 from mdcluster.requests.change_request import ChangeRequest
-from mdcluster.requests.errors import RequestError
 from tests.unit.members import kit as disks
 from tests.unit.metadata import images
 from tests.unit.requests import kit

@@ -21,7 +21,7 @@ from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules import _failover_policy as policy
 from mdcluster.core.rules._failover import change_failover
 from mdcluster.core.timing import Timing
-from mdcluster.errors import MdclusterError
+from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers._failover.candidates import arguments, warnings
 from mdcluster.handlers._failover.commands import FailoverCommands
 from mdcluster.handlers._failover.configuring import Checked, Configurator
@@ -30,7 +30,6 @@ from mdcluster.metrics.snapshot import metric_families
 from mdcluster.requests._failover.changes import arrays_to_search, new_config
 from mdcluster.requests._failover.mount_warnings import mount_warnings
 from mdcluster.requests._failover.stacks import Stack
-from mdcluster.requests.errors import RequestError
 from mdcluster.status import views
 from mdcluster.status._failover.cures import adapt_wait
 from mdcluster.status._failover.groups import infos

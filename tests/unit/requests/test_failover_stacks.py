@@ -24,14 +24,13 @@ from mdcluster.daemon._failover import queries
 from mdcluster.daemon._failover.records import HostSetup, Spec, Transient
 from mdcluster.daemon._failover.records import Volume as AgentVolume
 from mdcluster.daemon._failover.stack import find_stack
-from mdcluster.errors import MdclusterError
+from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers._failover.candidates import arguments
 from mdcluster.handlers._failover.live_changes import interruptions
 from mdcluster.handlers._failover.stacks import layer_name
 from mdcluster.requests._failover.changes import new_config
 from mdcluster.requests._failover.differences import difference
 from mdcluster.requests._failover.stacks import Outsider, Stack
-from mdcluster.requests.errors import RequestError
 from mdcluster.tools.cli import _failover, grammar
 from mdcluster.wire.schema import STR_MAX_BYTES
 from tests.support.largest_array import uuid

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from mdcluster.errors import RequestError
 from mdcluster.handlers.fence_drill import FenceDrill
-from mdcluster.requests.errors import RequestError
 from tests.unit.requests import kit
 
 

@@ -16,9 +16,9 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
+from mdcluster.errors import RequestError
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.requests.change_request import ChangeRequest
-from mdcluster.requests.errors import RequestError
 from mdcluster.requests.requests import RequestBuilder
 from tests.unit.members import kit as disks
 from tests.unit.metadata import images

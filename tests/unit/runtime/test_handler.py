@@ -31,9 +31,9 @@ from mdcluster.core.model.changes import AddMember, FailMember, RemoveMember, Se
 from mdcluster.core.model.ids import CommitVersion, DeviceId, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
 from mdcluster.handlers.dispatcher import Dispatcher
 from mdcluster.handlers.health_monitor import HealthMonitor
-from mdcluster.requests.errors import RequestError
 from mdcluster.runtime import observe
 from mdcluster.runtime.observe import EventFields, notifications
 from mdcluster.runtime.wait_exchange import PEER_WAITS_EXPIRY_S, WaitExchange

@@ -4,7 +4,7 @@ import pytest
 
 from mdcluster.control.arrays import WaitResult
 from mdcluster.control.verbs import ArrayArgs, Verb
-from mdcluster.requests.errors import RequestError
+from mdcluster.errors import RequestError
 from tests.unit.runtime.scenario_kit import PendingRequest, Scenario
 
 ELECTED_MS = 5_000

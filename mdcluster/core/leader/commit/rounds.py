@@ -29,7 +29,7 @@ from mdcluster.core.events import Erased, NoncesWritten
 from mdcluster.core.messages import Abandon, Prepare, PrepareReply, Probe, ProbeReply
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, EraseDevice, NewMember
 from mdcluster.core.model.ids import (
-    ARRAYS_MAX,
+    ENDED_ROUNDS_KEPT_MAX,
     ZERO_VERSION,
     ArrayId,
     CommitVersion,
@@ -40,7 +40,6 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import prefixed
 
 TIMER = "round"
-ENDED_ROUNDS_KEPT_MAX = 4 * ARRAYS_MAX
 
 
 class RoundKind(StrEnum):
