@@ -5,9 +5,9 @@ import errno
 from mdcluster.config.errors import ConfigError, IdentityError, NoAddressError, StateInUseError
 from mdcluster.control.errors import SocketInUseError
 from mdcluster.fence.process import LockError
-from mdcluster.fence.watchdog import WatchdogError
+from mdcluster.fence.watchdog.device import WatchdogError
 from mdcluster.mesh.errors import MeshError
-from mdcluster.runtime.store import StoreError
+from mdcluster.runtime.journal.store import StoreError
 
 EXIT_CONFIG = 1
 EXIT_STATE_IN_USE = 2

@@ -6,43 +6,40 @@ from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 
-from mdcluster._tasks import every, start_vital
 from mdcluster.config.address import Address
 from mdcluster.config.settings import Settings
 from mdcluster.core.effects import Fence
 from mdcluster.core.events import Event, FenceStarted, Preempted
-from mdcluster.core.liveness.reservations import (
+from mdcluster.core.model.changes import DeviceClaim
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.node import Node
+from mdcluster.core.writer.reservations import (
     members_to_reregister,
     members_to_reserve,
     preemption_targets,
     standby_members,
     users_of,
 )
-from mdcluster.core.model.changes import DeviceClaim
-from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.node import Node
 from mdcluster.daemon.timings import with_live_timing
-from mdcluster.fence._reservations.clones import require_member
-from mdcluster.fence._reservations.path_admission import (
-    holding_keyless_paths,
-    registering_new_paths,
-)
-from mdcluster.fence.agent import AgentFence
-from mdcluster.fence.agent_metadata import AgentMetadata
+from mdcluster.fence.agent.metadata import AgentMetadata
+from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.build import build_providers
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.host_probe import host_answers
 from mdcluster.fence.provider import FenceObserver
-from mdcluster.fence.registrations import Registrations, devices_matching
-from mdcluster.fence.reservation import ReservationFence
+from mdcluster.fence.reservations.clones import require_member
+from mdcluster.fence.reservations.path_admission import holding_keyless_paths, registering_new_paths
+from mdcluster.fence.reservations.provider import ReservationFence
+from mdcluster.fence.reservations.registrations import Registrations, devices_matching
 from mdcluster.fence.stall import longest_stall_ms
-from mdcluster.md._interface import Driver
+from mdcluster.md.driver import Driver
 from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.errors import MembersError
-from mdcluster.members.members import MemberDisks
 from mdcluster.runtime import observe
 from mdcluster.runtime.effects.reservations import POLL_S, MemberReservations
+from mdcluster.scheduling.tasks import every, start_vital
 
 
 class _FenceObserver(FenceObserver):

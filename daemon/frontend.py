@@ -6,7 +6,6 @@ from datetime import datetime
 from functools import partial
 from typing import Protocol
 
-from mdcluster._tasks import failing_monitors, start_monitor
 from mdcluster.control.access import group_id
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
@@ -15,39 +14,40 @@ from mdcluster.control.server import ControlServer
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Scope
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.daemon._carrier import report_carrier
 from mdcluster.daemon.checks.bundle import SupportBundle
 from mdcluster.daemon.checks.checkup import NodeChecker
+from mdcluster.daemon.checks.sites import report_member_sites
 from mdcluster.daemon.keys import key_change_warnings
 from mdcluster.daemon.live_config import LiveConfig
 from mdcluster.daemon.mdstat.publisher import MdstatCopy
+from mdcluster.daemon.monitors.carrier import report_carrier
+from mdcluster.daemon.monitors.shared_disks import report_shared_disks
 from mdcluster.daemon.node_verbs import NodeVerbs
-from mdcluster.daemon.shared_disks import report_shared_disks
-from mdcluster.daemon.sites import report_member_sites
 from mdcluster.daemon.startup import Core, EffectHandlers, Network
-from mdcluster.fence._watchdog.pretimeout import kept_pretimeout_text
-from mdcluster.handlers._clone_monitor import clone_waits, clone_warnings, log_clones
-from mdcluster.handlers._forecast.exchange import FactExchange, FactSource
-from mdcluster.handlers._forecast.lookout import Lookout
-from mdcluster.handlers._forecast.monitor import ForecastMonitor
-from mdcluster.handlers._member_failures import MemberFailures
-from mdcluster.handlers._nvme_monitor import NvmeMonitor
+from mdcluster.fence.watchdog.pretimeout import kept_pretimeout_text
+from mdcluster.handlers.clone_monitor import clone_waits, clone_warnings, log_clones
 from mdcluster.handlers.dispatcher import Dispatcher, Reloader
 from mdcluster.handlers.fence_drill import FenceDrill
+from mdcluster.handlers.forecast.exchange import FactExchange, FactSource
+from mdcluster.handlers.forecast.lookout import Lookout
+from mdcluster.handlers.forecast.monitor import ForecastMonitor
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.health_monitor import HealthMonitor
+from mdcluster.handlers.member_failures import MemberFailures
 from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.handlers.nvme_monitor import NvmeMonitor
 from mdcluster.handlers.proposals import Proposals
 from mdcluster.handlers.queries import PeerInfoSources, Queries
 from mdcluster.handlers.shutdown import Shutdown
+from mdcluster.handlers.snapshots import LocalSnapshots
 from mdcluster.requests.requests import RequestBuilder
 from mdcluster.runtime import naming, observe
 from mdcluster.runtime.change_events import ChangeReporter
-from mdcluster.runtime.effects.snapshots import LocalSnapshots
 from mdcluster.runtime.history import History
-from mdcluster.runtime.space import FreeSpaceMonitor
+from mdcluster.runtime.journal.space import FreeSpaceMonitor
 from mdcluster.runtime.view_cache import ViewCache
-from mdcluster.status._node_states import NodeStates
+from mdcluster.scheduling.tasks import failing_monitors, start_monitor
+from mdcluster.status.node_states import NodeStates
 
 CONTROL_SOCKET = "control.sock"
 _FACTS_WAIT_S = 5.0

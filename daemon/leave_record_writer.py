@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from mdcluster.core.model.array import LeaveRecord
-from mdcluster.members.members import MemberDisks
-from mdcluster.runtime.store import Store, StoreError
+from mdcluster.members.disks.member_disks import MemberDisks
+from mdcluster.runtime.journal.store import Store, StoreError
 
 log = logging.getLogger("mdcluster.daemon")
 

@@ -27,16 +27,16 @@ from mdcluster.config.settings import SETTINGS_FILE, Settings, load_settings
 from mdcluster.control import checkup
 from mdcluster.control.checkup import Topic
 from mdcluster.control.json_records import to_json
-from mdcluster.daemon.checks._advice import advice
+from mdcluster.daemon.checks.advice import advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.exit_codes import exit_code
 from mdcluster.daemon.keys import print_key
 from mdcluster.daemon.resources import tune_process
-from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.build import check_agent_node_names, describe_fencing
-from mdcluster.fence.watchdog import WatchdogError, configured_watchdog
+from mdcluster.fence.watchdog.device import WatchdogError, configured_watchdog
 from mdcluster.formatting import plural
+from mdcluster.host.sdnotify import SystemdNotifier
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.resolve import listen_address, resolve
 from mdcluster.mesh.tcp import missing_address_warnings
@@ -292,7 +292,7 @@ def _sandbox(directory: str, *, sites: bool) -> int:
 
 
 def _guard_shutdown(args: argparse.Namespace) -> int:
-    from mdcluster.daemon._shutdown_guard.guard import guard_shutdown  # noqa: PLC0415
+    from mdcluster.daemon.shutdown_guard.guard import guard_shutdown  # noqa: PLC0415
 
     watchdog = None
     with suppress(ConfigError):  # A broken settings file must not block the shutdown.
@@ -305,7 +305,7 @@ def _guard_shutdown(args: argparse.Namespace) -> int:
 
 
 def _park_io(args: argparse.Namespace) -> int:
-    from mdcluster.daemon._parking import park_until_daemon_runs  # noqa: PLC0415
+    from mdcluster.daemon.parking import park_until_daemon_runs  # noqa: PLC0415
 
     try:  # The default state directory could be the wrong one to lock, so bad settings end this.
         settings = load_settings(args.config or SETTINGS_FILE, required=True)
@@ -316,7 +316,7 @@ def _park_io(args: argparse.Namespace) -> int:
 
 
 def _run_failover() -> int:
-    from mdcluster.daemon._failover import main as agent  # noqa: PLC0415
+    from mdcluster.daemon import failover_agent as agent  # noqa: PLC0415
 
     return agent.main()
 
@@ -329,7 +329,7 @@ def _provision(args: argparse.Namespace) -> int:
 
 
 def _self_test(*, in_json: bool) -> int:
-    from mdcluster.md.kernel.selftest import as_json, passed, self_test  # noqa: PLC0415
+    from mdcluster.md.kernel.selftest.checks import as_json, passed, self_test  # noqa: PLC0415
 
     outcomes = []
     for outcome in self_test():

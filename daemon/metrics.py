@@ -5,18 +5,18 @@ from contextlib import AsyncExitStack
 
 from prometheus_client import Metric, ProcessCollector
 
-from mdcluster._tasks import start_monitor
 from mdcluster.config.address import Address
 from mdcluster.core.node import Node
 from mdcluster.daemon.node_verbs import member_counters
 from mdcluster.handlers.queries import Queries
-from mdcluster.md._interface import Driver
+from mdcluster.md.driver import Driver
 from mdcluster.metrics.recorder import Recorder
 from mdcluster.metrics.server import MetricsServer
 from mdcluster.metrics.snapshot import metric_families
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.observe import notifications
 from mdcluster.runtime.timed_journal import TimedJournal
+from mdcluster.scheduling.tasks import start_monitor
 
 
 def start_metrics(

@@ -5,23 +5,23 @@ from collections.abc import Callable
 
 from mdcluster.config.settings import SPEED_KIB_MAX
 from mdcluster.control import verbs
-from mdcluster.control._storage_test import decode_step
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.member_io import MemberCounters, NodeCounters
 from mdcluster.control.server import ReplySink
+from mdcluster.control.storage_test import decode_step
 from mdcluster.control.verbs import Args, NodeArgs, SyncSpeedArgs
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import steps_to_raise_level
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
-from mdcluster.daemon._storage_test.sessions import send_step
 from mdcluster.daemon.checks.bundle import SupportBundle
 from mdcluster.daemon.checks.checkup import CHECK_TIMEOUT_MS, NodeChecker
+from mdcluster.daemon.storage_test.sessions import send_step
 from mdcluster.errors import MdclusterError, RequestError
-from mdcluster.handlers._monitor_reports import MonitorReports
 from mdcluster.handlers.fence_drill import FenceDrill
-from mdcluster.md._interface import Driver
+from mdcluster.handlers.monitor_reports import MonitorReports
+from mdcluster.md.driver import Driver
 from mdcluster.requests.names import find_nodes
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.status import views

@@ -23,8 +23,8 @@ from mdcluster.core.rules.cluster.witness_votes import next_step
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.peers import Peers
 from mdcluster.errors import MdclusterError
-from mdcluster.files import read_bounded, sync_dir, write_synced
-from mdcluster.md._interface import Driver
+from mdcluster.host.files import read_bounded, sync_dir, write_synced
+from mdcluster.md.driver import Driver
 from mdcluster.status.views import node_names
 
 log = logging.getLogger(__name__)

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
 
-from mdcluster._tasks import every, start_job, start_monitor
 from mdcluster.config.clusterips import ClusterFile, NodeLine
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.flat_settings import changed_keys
@@ -20,20 +19,21 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.timing import vote_delay_ms
 from mdcluster.core.view import NodeView
 from mdcluster.daemon import startup
-from mdcluster.daemon._cpu_demand import watch_cpu_demand
-from mdcluster.daemon._failover.link import AgentLink
-from mdcluster.daemon._forecast.finder import FactFinder
-from mdcluster.daemon._storage_test.sessions import StorageTests
-from mdcluster.daemon.checks._advice import daemon_advice
+from mdcluster.daemon.checks.advice import daemon_advice
 from mdcluster.daemon.checks.config import configuration_findings
 from mdcluster.daemon.frontend import CONTROL_SOCKET, Frontend
 from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
+from mdcluster.daemon.monitors.cpu_demand import watch_cpu_demand
 from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.daemon.resources import lower_priority
 from mdcluster.daemon.revocation import rekeyed_nodes, revoked_names_in
-from mdcluster.daemon.sdnotify import SystemdNotifier
+from mdcluster.daemon.storage_test.sessions import StorageTests
+from mdcluster.daemon.trials.finder import FactFinder
+from mdcluster.handlers.failover.link import AgentLink
+from mdcluster.host.sdnotify import SystemdNotifier
 from mdcluster.runtime import observe
 from mdcluster.runtime.loop import Runtime
+from mdcluster.scheduling.tasks import every, start_job, start_monitor
 from mdcluster.status.views import array_states
 from mdcluster.version import VERSION
 

@@ -14,57 +14,57 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 
-from mdcluster._tasks import reporting_task_crashes
 from mdcluster.config.errors import IdentityError
 from mdcluster.config.identity import StateLock, finalize_identity, load_or_create_identity
 from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.settings import Settings
 from mdcluster.core.config import NodeConfig, StoredState
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.timing import digest
-from mdcluster.daemon._fail_fast import failing_fast
-from mdcluster.daemon._softirq_priority import lending_priority
 from mdcluster.daemon.fencing import ReloadableFenceChain, start_fencing
 from mdcluster.daemon.leave_record_writer import write_leave_records
 from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
+from mdcluster.daemon.monitors.fail_fast import failing_fast
 from mdcluster.daemon.peers import Peers
 from mdcluster.daemon.revocation import Revocations
+from mdcluster.daemon.softirq_priority import lending_priority
 from mdcluster.daemon.timings import current_hello, starting_timing, with_live_timing
 from mdcluster.fence.process import ProcessLock, is_only_daemon
-from mdcluster.fence.watchdog import NoWatchdog, Watchdog, configured_watchdog
-from mdcluster.md._interface import Driver
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel import _helper
+from mdcluster.fence.watchdog.device import NoWatchdog, Watchdog, configured_watchdog
+from mdcluster.handlers.snapshots import inherit_arrays
+from mdcluster.md.driver import Driver
+from mdcluster.md.kernel.linux import helper
 from mdcluster.md.open import OpenedDriver, may_lose_bits, open_driver
-from mdcluster.members._disks.membership import MARK_METHOD
+from mdcluster.md.results import DriverError
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE
-from mdcluster.members.members import MemberDisks
+from mdcluster.members.disks.member_disks import MemberDisks
+from mdcluster.members.disks.membership import MARK_METHOD
 from mdcluster.members.ownership import Ownership
 from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.mesh.hello import Hello
-from mdcluster.metadata._own_writes import has_writes_in_flight
+from mdcluster.metadata.own_writes import has_writes_in_flight
 from mdcluster.runtime import observe
-from mdcluster.runtime.effects._snapshot_watch import SnapshotWatch
 from mdcluster.runtime.effects.executor import Executor
 from mdcluster.runtime.effects.header_poll import HeaderPoller
 from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.runtime.effects.reservations import MemberReservations
-from mdcluster.runtime.effects.snapshots import inherit_arrays
+from mdcluster.runtime.effects.snapshot_watch import SnapshotWatch
 from mdcluster.runtime.effects.work_queues import WorkQueues
 from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.history import History
+from mdcluster.runtime.journal.store import StartRecord, Store
 from mdcluster.runtime.loop import Runtime
-from mdcluster.runtime.store import StartRecord, Store
 from mdcluster.runtime.timed_journal import TimedJournal
 from mdcluster.runtime.view_cache import ViewCache
+from mdcluster.scheduling.tasks import reporting_task_crashes
+from mdcluster.scheduling.workers import reporting_thread_crashes
 from mdcluster.version import VERSION
 from mdcluster.witness.service import WitnessService
-from mdcluster.workers import reporting_thread_crashes
 from mdcluster.write_gate import WriteGate, boottime_ms
 
 log = logging.getLogger("mdcluster.daemon")
@@ -117,7 +117,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     opened_driver = open_driver(settings, gate.check, here_alone, ownership.before_write)
     driver, me = opened_driver.driver, Incarnation(uuid, opened_driver.boot_id)
     if driver.outlives_daemon:
-        owned.enter_context(_helper.helper_process())
+        owned.enter_context(helper.helper_process())
         owned.enter_context(lending_priority())
     else:  # Embedded arrays end with this process, so a free `ProcessLock` proves they are gone.
         lock = ProcessLock.acquire(settings.paths.lock_dir, me)

@@ -11,7 +11,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.timing import Timing, digest
 from mdcluster.core.upgrade import offered_level
 from mdcluster.mesh.hello import Hello
-from mdcluster.runtime.store import Store
+from mdcluster.runtime.journal.store import Store
 
 NON_RELOADABLE_TIMINGS = ("watchdog_ms", "write_deadline_ms", "hold_deadline_ms")
 """Timings that a reload cannot change, because the watchdog and the md drivers read them once."""

@@ -4,7 +4,7 @@ Guarantee: at most one node's write gate is open. The gate is closed by default.
 only on the writer and only until its lease ends, and no other node is elected before then. `check`
 reads the clock right before each write, so the gate closes in time even if the event loop stalls.
 No time daemon can slow that clock, and it runs while the machine sleeps. A write that has already
-passed the check can still land late (`core/leader/former_writers.py`).
+passed the check can still land late (`core/writer/former_writers.py`).
 
 A node may always write its own bitmap slot and its own commit ring, so those writes skip the gate.
 """

@@ -10,8 +10,8 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from mdcluster.core.leader.sync import phases
-from mdcluster.daemon._failover import phases as run
+from mdcluster.core.writer.sync import phases
+from mdcluster.failover.agent import phases as run
 from mdcluster.md.kernel.error_gates import state
 
 PAGE = Path(__file__).parents[1] / "ARCHITECTURE.md"

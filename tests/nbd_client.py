@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from mdcluster.md.nbd import protocol as proto
-from mdcluster.md.nbd.protocol import (
+from mdcluster.md.embedded.nbd import protocol as proto
+from mdcluster.md.embedded.nbd.protocol import (
     Command,
     CommandFlag,
     Export,
@@ -32,7 +32,7 @@ from mdcluster.md.nbd.protocol import (
     OptionReply,
     Request,
 )
-from mdcluster.md.nbd.socket import StreamSocket
+from mdcluster.md.embedded.nbd.socket import StreamSocket
 from tests.support import nbd_codec
 from tests.timings import TIMEOUT_S
 

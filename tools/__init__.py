@@ -1,0 +1,1 @@
+"""The commands `mdcadm` and `mdcinspect`, and the resource agent."""

@@ -16,7 +16,7 @@ from mdcluster.control.errors import ControlError, NoDaemonError
 from mdcluster.control.protocol import Reply
 from mdcluster.control.verbs import ActivateArgs, AssembleArgs, Scope, StopArgs, Verb
 from mdcluster.core.model.reasons import Code
-from mdcluster.devnames import kernel_names
+from mdcluster.host.devnames import kernel_names
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.commands.changes import new_proposal_id

@@ -9,10 +9,10 @@ from typing import Any, TextIO
 
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model.cures import cures_of
-from mdcluster.devnames import is_numeric_name
 from mdcluster.formatting import printable
-from mdcluster.tools._layout import message_lines, terminal_width
+from mdcluster.host.devnames import is_numeric_name
 from mdcluster.tools.cli.values import NAME_MAX
+from mdcluster.tools.layout import message_lines, terminal_width
 
 PROGRAM_NAME = "mdcadm"
 PROMPTS_MAX = 5

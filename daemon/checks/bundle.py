@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from mdcluster._host.programs import run_program
 from mdcluster.config.clusterips import load_cluster_file, render_line
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.flat_settings import flatten_settings, secret_values, without_secrets
@@ -19,10 +18,11 @@ from mdcluster.control.history import HistoryData
 from mdcluster.control.json_records import ITEMS_MAX, STR_MAX, to_json
 from mdcluster.daemon.checks.checkup import Configuration
 from mdcluster.errors import MdclusterError
+from mdcluster.host.programs import run_program
 from mdcluster.runtime.history import stored_entries
 from mdcluster.runtime.remote import RESULT_MAX_BYTES
+from mdcluster.scheduling.workers import Workers
 from mdcluster.version import VERSION
-from mdcluster.workers import Workers
 
 COMMAND_TIMEOUT_S = 10
 _JOURNALCTL = ("journalctl", "--quiet", "--no-pager", "--output=short-iso", "--lines=2000")

@@ -10,32 +10,32 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from mdcluster.blockdev import path_states
 from mdcluster.config.clusterips import ClusterFile, load_cluster_file, render_line
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.flat_settings import changed_keys, cluster_wide_settings
 from mdcluster.config.settings import Settings
 from mdcluster.control import checkup
 from mdcluster.control.checkup import Finding, MemberPaths, PowerStatus, Topic, errors, warnings
-from mdcluster.core.model import _syncs
+from mdcluster.core.model import syncs
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, mdcadm
-from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.view import NodeView
-from mdcluster.daemon.checks import _voting_only
-from mdcluster.daemon.checks._advice import daemon_advice, takeover_advice
+from mdcluster.daemon.checks import voting_only
+from mdcluster.daemon.checks.advice import daemon_advice, takeover_advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.reloading import settings_after_reload
-from mdcluster.fence._agent.power_survey import survey_power
-from mdcluster.fence.agent import AgentFence
+from mdcluster.fence.agent.power import query_power_state
+from mdcluster.fence.agent.power_survey import survey_power
+from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.build import check_agent_node_names, systemd_property
-from mdcluster.fence.power import query_power_state
 from mdcluster.formatting import plural
+from mdcluster.host.blockdev import path_states
 from mdcluster.members.discovery.registry import DeviceRegistry
-from mdcluster.status import _unfinished
+from mdcluster.scheduling.workers import IoTimeoutError, Workers
+from mdcluster.status import unfinished
 from mdcluster.status.views import array_states, node_names
 from mdcluster.version import VERSION
-from mdcluster.workers import IoTimeoutError, Workers
 
 CHECK_TIMEOUT_MS = 45_000
 """The time limit for each topic (host, witness, fence agent) that `mdcadm --doctor` checks."""
@@ -132,10 +132,10 @@ class NodeChecker:
                 members.append(MemberPaths(state.name, member.device, sum(paths.values())))
                 found += _path_findings(state, path or f"number {member.number}", paths)
         role = []
-        if found and _voting_only.only_votes(
+        if found and voting_only.only_votes(
             self._view(), states, readable, self._registry.former_paths
         ):
-            found, role = [], warnings(Topic.PATHS, _voting_only.ADVICE)
+            found, role = [], warnings(Topic.PATHS, voting_only.ADVICE)
         advice = daemon_advice(settings, [readable[x.uuid] for x in members if x.uuid in readable])
         managed = {array for group in self._view().cluster.failovers for array in group.arrays}
         devices = (m.device for state in states if state.uuid in managed for m in state.members)
@@ -200,8 +200,8 @@ def _array_findings(state: ArrayState) -> Iterator[Finding]:
 
 
 def _unfinished_check_advice(state: ArrayState) -> Iterator[Finding]:
-    if state.scrub and state.scrub.phase is not _syncs.ScrubPhase.POSTPONED:
-        for wait in _unfinished.waits(state):
+    if state.scrub and state.scrub.phase is not syncs.ScrubPhase.POSTPONED:
+        for wait in unfinished.waits(state):
             yield from warnings(
                 Topic.HEALTH, f"{state.name}: {wait.reason}; this ends when {wait.ends}"
             )

@@ -12,8 +12,8 @@ from mdcluster.control.access import group_warnings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.core.model.cures import Cure
 from mdcluster.daemon.checks import host
+from mdcluster.daemon.checks.sites import site_warnings
 from mdcluster.daemon.keys import all_nodes_on_one_machine, unencrypted_link_warnings
-from mdcluster.daemon.sites import site_warnings
 from mdcluster.fence.corosync import corosync_warnings
 from mdcluster.witness.backends import quorum_warnings
 

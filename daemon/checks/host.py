@@ -5,13 +5,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import disks_below, read_attribute, sysfs_dir, write_cache_mode
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.core.model.cures import mdcadm
 from mdcluster.fence import checks
 from mdcluster.fence.build import host_fencing_problems
 from mdcluster.fence.stall import longest_stall_ms, stall_warnings
+from mdcluster.host.blockdev import disks_below, read_attribute, sysfs_dir, write_cache_mode
 from mdcluster.md.kernel.device.array_device import (
     OLDEST_KERNEL_SERIES,
     TESTED_KERNELS,

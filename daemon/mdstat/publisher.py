@@ -20,14 +20,14 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from mdcluster._scheduler import Urgency
 from mdcluster.control.arrays import MdstatData
 from mdcluster.control.mdstat_text import MdstatRenderer
 from mdcluster.core.model.array import ArrayState
 from mdcluster.daemon.mdstat.bind_mount import BindMount
 from mdcluster.daemon.mdstat.file_reader import ChildReader, read_all
 from mdcluster.runtime import observe
-from mdcluster.workers import Workers
+from mdcluster.scheduling.scheduler import Urgency
+from mdcluster.scheduling.workers import Workers
 
 log = logging.getLogger("mdcluster.daemon")
 

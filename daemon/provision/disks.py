@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
-from mdcluster import blockdev
 from mdcluster.control.provision import DiskInfo
 from mdcluster.errors import MdclusterError
-from mdcluster.fence._reservations.power_loss import KeyPersistence, key_persistence
-from mdcluster.fence.pr_commands import Lun, ReservationError
+from mdcluster.fence.reservations.commands import Lun, ReservationError
+from mdcluster.fence.reservations.power_loss import KeyPersistence, key_persistence
+from mdcluster.host import blockdev
 from mdcluster.members.discovery.device_scan import DeviceScan, lock_exclusive, scan_device
 from mdcluster.members.discovery.disks import stable_name
 from mdcluster.members.errors import MembersError

@@ -14,18 +14,19 @@ from mdcluster.config.identity import IDENTITY_FILE
 from mdcluster.config.keystore import keygen, newest_public_key
 from mdcluster.config.localhost import local_addresses, local_hosts
 from mdcluster.config.settings import FILE_BYTES_MAX, Settings, load_settings, parse_settings
-from mdcluster.control._remedies import Offers
 from mdcluster.control.arrays import ArrayDetail, ArrayList
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.provision import CommandResult, ConfigFile, DiskInfo, HostSurvey, SetupError
+from mdcluster.control.remedies import Offers
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
 from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.reasons import Code
-from mdcluster.daemon.provision import _remedies, disks, system
-from mdcluster.files import read_bounded
-from mdcluster.md.kernel.selftest import passed, self_test
+from mdcluster.daemon import host_changes
+from mdcluster.daemon.provision import disks, remedies
+from mdcluster.host.files import read_bounded
+from mdcluster.md.kernel.selftest.checks import passed, self_test
 from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.witness.client import WitnessError
 from mdcluster.witness.initialize import initialize
@@ -54,8 +55,8 @@ class LocalHost:
             key=newest_public_key(state_dir),
             has_state=(state_dir / IDENTITY_FILE).exists(),
             running=self.status() is not None,
-            virtual=not system.run(["systemd-detect-virt", "--vm"]).code,
-            watchdog_users=tuple(system.watchdog_users()),
+            virtual=not host_changes.run(["systemd-detect-virt", "--vm"]).code,
+            watchdog_users=tuple(host_changes.watchdog_users()),
         )
 
     def _own_name(self) -> str:
@@ -77,7 +78,7 @@ class LocalHost:
     def write(self, file: ConfigFile, text: str, expected: str, private: bool) -> None:
         if self.read(file) != expected:
             raise SetupError(f"{self._files[file]} has just changed; run the command again")
-        system.replace_file(self._files[file], text, private=private)
+        host_changes.replace_file(self._files[file], text, private=private)
 
     def disks(self, patterns: list[str]) -> list[DiskInfo]:
         return [disks.describe(path) for path in candidate_paths(patterns)]
@@ -126,13 +127,13 @@ class LocalHost:
         return keygen(self.settings.paths.state_dir).public
 
     def prepare_watchdog(self, device: str) -> None:
-        system.prepare_watchdog(Path(device))
+        host_changes.prepare_watchdog(Path(device))
 
     def offers(self, settings: str, wwids: list[str]) -> Offers:
-        return _remedies.offers(parse_settings(settings), wwids)
+        return remedies.offers(parse_settings(settings), wwids)
 
     def accept(self, wwids: list[str], files: list[str]) -> None:
-        _remedies.accept(self.settings, wwids, files)
+        remedies.accept(self.settings, wwids, files)
 
     def init_witness(self, path: str) -> None:
         try:
@@ -147,17 +148,17 @@ class LocalHost:
         options = [f"--clusterips={self._files[ConfigFile.CLUSTERIPS]}"]
         options += [f"--config={self._files[ConfigFile.SETTINGS]}"]
         options += [f"--name={self._name}"] if self._name else []
-        done = system.run([*_module_command("daemon.main"), "--check", *options])
+        done = host_changes.run([*_module_command("daemon.main"), "--check", *options])
         if done.code:
             raise SetupError(done.err)
 
     def start(self) -> None:
         if self._listener is not None:
             self._listener.close()
-        system.start_units()
+        host_changes.start_units()
 
     def stop(self) -> None:
-        system.stop_units()
+        host_changes.stop_units()
 
     def status(self) -> ClusterStatus | None:
         with suppress(ControlError), Client(self._socket, reconnect_timeout_s=0) as client:
@@ -172,7 +173,9 @@ class LocalHost:
         return [one.name for one in details if node in one.running]
 
     def mdcadm(self, words: list[str]) -> CommandResult:
-        return system.run([*_module_command("tools.mdcadm"), f"--socket={self._socket}", *words])
+        return host_changes.run(
+            [*_module_command("tools.mdcadm"), f"--socket={self._socket}", *words]
+        )
 
     @property
     def _socket(self) -> Path:

@@ -1,0 +1,1 @@
+"""The settings, clusterips, this node's identity and its keys."""

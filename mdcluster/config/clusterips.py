@@ -16,7 +16,7 @@ from mdcluster.config import errors
 from mdcluster.config.address import DEFAULT_PORT, Address, AddressError, parse_address
 from mdcluster.config.keytext import KEY_CHARS, decode_key
 from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION
-from mdcluster.files import read_bounded
+from mdcluster.host.files import read_bounded
 
 CLUSTER_FILE = "/etc/clusterips"
 FILE_BYTES_MAX = 64 * 1024

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Self
 
 from mdcluster.config.errors import IdentityError, StateInUseError
-from mdcluster.files import read_bounded, sync_dir, write_synced
+from mdcluster.host.files import read_bounded, sync_dir, write_synced
 
 IDENTITY_FILE = "node"
 PROVISIONAL_IDENTITY_FILE = "node.begun"

@@ -15,7 +15,7 @@ from mdcluster.config.clusterips import NodeLine
 from mdcluster.config.errors import ConfigError, IdentityError
 from mdcluster.config.identity import KEYS_DIR
 from mdcluster.config.keytext import decode_key, encode_key
-from mdcluster.files import read_bounded, sync_dir
+from mdcluster.host.files import read_bounded, sync_dir
 
 _KEY_FILE_PREFIX: Final = "mdcluster-secret-key 1 "
 _FILE_BYTES_MAX: Final = 256

@@ -21,7 +21,7 @@ from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION, SITES_MAX, 
 from mdcluster.config.timing_repair import timing_errors
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, allowed_range, violations
-from mdcluster.files import read_bounded
+from mdcluster.host.files import read_bounded
 
 SETTINGS_FILE = "/etc/mdcluster.toml"
 FILE_BYTES_MAX = 64 * 1024

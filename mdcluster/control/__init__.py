@@ -31,23 +31,11 @@ __all__ = [
 ]  # fmt: skip
 
 _MODULES = (
-    "client errors verbs protocol arrays status dry_run history checkup member_io _failover "
-    "_forecast _remembered"
+    "client errors verbs protocol arrays status dry_run history checkup member_io failover "
+    "forecast remembered"
 )
 
 if TYPE_CHECKING:
-    from mdcluster.control._failover import (
-        BindInfo,
-        FailoverInfo,
-        GuestInfo,
-        LayerInfo,
-        MappedInfo,
-        PartitionInfo,
-        ServiceFailure,
-        VolumeInfo,
-    )
-    from mdcluster.control._forecast import ForecastStatus, LossRow, Note, OutcomeInfo, WhatIfData
-    from mdcluster.control._remembered import FailedFenceInfo, FailedStartInfo
     from mdcluster.control.arrays import *
     from mdcluster.control.checkup import (
         Checkup,
@@ -62,9 +50,21 @@ if TYPE_CHECKING:
     from mdcluster.control.client import *
     from mdcluster.control.dry_run import *
     from mdcluster.control.errors import *
+    from mdcluster.control.failover import (
+        BindInfo,
+        FailoverInfo,
+        GuestInfo,
+        LayerInfo,
+        MappedInfo,
+        PartitionInfo,
+        ServiceFailure,
+        VolumeInfo,
+    )
+    from mdcluster.control.forecast import ForecastStatus, LossRow, Note, OutcomeInfo, WhatIfData
     from mdcluster.control.history import *
     from mdcluster.control.member_io import *
     from mdcluster.control.protocol import *
+    from mdcluster.control.remembered import FailedFenceInfo, FailedStartInfo
     from mdcluster.control.status import *
     from mdcluster.control.verbs import *
     from mdcluster.core.model.cures import Cure

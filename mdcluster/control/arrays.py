@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple
 
-from mdcluster.control._failover import FailoverInfo
+from mdcluster.control.failover import FailoverInfo
 from mdcluster.core.model.cures import Cure
 
 

@@ -20,8 +20,8 @@ from mdcluster.control.arrays import (
     SyncState,
     eta_of_all_syncs_s,
 )
-from mdcluster.devnames import kernel_names
 from mdcluster.formatting import printable
+from mdcluster.host.devnames import kernel_names
 
 _PERSONALITIES: Final = ("raid1", "raid10")
 _SYNC_LABELS: Final = {

@@ -3,10 +3,10 @@
 from enum import StrEnum
 from typing import NamedTuple
 
-from mdcluster.control._failover import FailoverInfo
-from mdcluster.control._forecast import ForecastStatus
-from mdcluster.control._remembered import FailedFenceInfo
 from mdcluster.control.arrays import Health, WaitInfo
+from mdcluster.control.failover import FailoverInfo
+from mdcluster.control.forecast import ForecastStatus
+from mdcluster.control.remembered import FailedFenceInfo
 
 
 class LinkInfo(NamedTuple):

@@ -13,7 +13,7 @@
 from dataclasses import dataclass, field
 
 from mdcluster.core.messages import Message
-from mdcluster.core.model import _failover
+from mdcluster.core.model import failover
 from mdcluster.core.model.array import ArrayState, BitmapSlot, LeaveRecord, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, DryRunPlan, NewMember
 from mdcluster.core.model.cluster import Entry, HardState
@@ -197,7 +197,7 @@ class Apply:
     using failed members, but blocked writes stay blocked until `UnblockMembers` and `ResumeWrites`.
 
     With `on_members`, the disks that md would open are checked first. If one is an old copy
-    (`rules/_copies/views.py`), nothing is done, and the result has `found_old_copy`.
+    (`rules/copies/views.py`), nothing is done, and the result has `found_old_copy`.
     """
 
     entry: Entry
@@ -426,7 +426,7 @@ class ControlServices:
     The agent must answer `STOP` and `ABORT` with `DOWN`, even for an epoch that it never started.
     """
 
-    order: _failover.Order
+    order: failover.Order
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,13 +5,13 @@ from typing import NamedTuple
 
 from mdcluster.core.effects import ReadSlot
 from mdcluster.core.messages import Message
-from mdcluster.core.model import _failover, _fence_attempts
-from mdcluster.core.model._checks import Checks
-from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
+from mdcluster.core.model import failover, fence_attempts
 from mdcluster.core.model.array import LeaveRecord, Mismatch, SyncLimits
 from mdcluster.core.model.changes import Change, FailureKind
+from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.cluster import Witness
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
@@ -344,7 +344,7 @@ class Fenced:
     how: str  # describes the fencing method that succeeded
     last_request_ms: int  # copied from `Fence`; the fence is void if the node was heard since
     deferred: bool = False  # this completes the fence on members that were unreachable at first
-    attempts: tuple[_fence_attempts.FenceAttempt, ...] = field(default=(), compare=False)
+    attempts: tuple[fence_attempts.FenceAttempt, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -357,7 +357,7 @@ class FencePending:
     unreachable: tuple[DeviceId, ...] = ()  # members on which preemption met a path error
     locked_out: tuple[DeviceId, ...] = ()  # members on which the node's key is preempted
     host_up: bool = False  # the host's kernel answers on the network; set only with `unreachable`
-    attempts: tuple[_fence_attempts.FenceAttempt, ...] = field(default=(), compare=False)
+    attempts: tuple[fence_attempts.FenceAttempt, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -447,9 +447,9 @@ class LeaveRecordsRead:
 class ServicesObserved:
     """The agent's state has changed. It lists each group's latest epoch on this host."""
 
-    readiness: _failover.Readiness
-    statuses: tuple[_failover.ServiceStatus, ...]
-    unfit: tuple[_failover.Unfitness, ...] = ()
+    readiness: failover.Readiness
+    statuses: tuple[failover.ServiceStatus, ...]
+    unfit: tuple[failover.Unfitness, ...] = ()
 
 
 Event = (

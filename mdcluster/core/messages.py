@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, get_args
 
-from mdcluster.core.model import _failover
+from mdcluster.core.model import failover
 from mdcluster.core.model.changes import Change, DeviceClaim, DryRunPlan
 from mdcluster.core.model.cluster import Entry, Witness
 from mdcluster.core.model.cures import WireCures
@@ -356,9 +356,9 @@ class ServiceReport:
 
     SINCE: ClassVar[int] = 7
     term: U32
-    readiness: _failover.Readiness
-    statuses: tuple[_failover.ServiceStatus, ...]
-    unfit: tuple[_failover.Unfitness, ...] = added((), since=8, optional=True)
+    readiness: failover.Readiness
+    statuses: tuple[failover.ServiceStatus, ...]
+    unfit: tuple[failover.Unfitness, ...] = added((), since=8, optional=True)
     failing: tuple[ArrayId, ...] = added((), since=9, optional=True)  # their start would fail
 
 

@@ -12,32 +12,30 @@ from dataclasses import replace
 from typing import Any
 
 from mdcluster.core import effects, events, messages, upgrade
-from mdcluster.core._backoff import doubled
+from mdcluster.core.backoff import doubled
 from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.env import Env, TimerKey
-from mdcluster.core.leader.memory import WriterMemory
-from mdcluster.core.leader.term import WriterTerm
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local import departures, proposer, read_lease, replica, responder
-from mdcluster.core.local._old_copy_guard import OldCopyGuard
-from mdcluster.core.local._refresh_requests import RefreshRequests
-from mdcluster.core.local._restarts import RestartAnnouncer
-from mdcluster.core.local._services import LocalServices
 from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import DAEMON_STOPPING, NO_VOTER, Departures, Rejoin
+from mdcluster.core.local.old_copy_guard import OldCopyGuard
 from mdcluster.core.local.proposer import PROPOSALS_MAX, Proposer
 from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.read_pinning import ReadPinning
+from mdcluster.core.local.refresh_requests import RefreshRequests
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.responder import RoundResponder
+from mdcluster.core.local.restarts import RestartAnnouncer
+from mdcluster.core.local.services import LocalServices
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Change, FailureKind, NoteBadSectors, StartArray, StopArray
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import required_level
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
@@ -50,17 +48,20 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.model.ranges import merged_to_count
 from mdcluster.core.model.reasons import ReplyState
-from mdcluster.core.quorum import election, witness
-from mdcluster.core.quorum._tie_break import TieBreak
+from mdcluster.core.quorum import election
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.quorum.reconfigure import WitnessSetup
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.quorum.waiver import DeadPeerWaiver
-from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX
+from mdcluster.core.ties import witness
+from mdcluster.core.ties.tie_break import TieBreak
+from mdcluster.core.ties.waiver import DeadPeerWaiver
+from mdcluster.core.ties.witness import WitnessVoter
+from mdcluster.core.ties.witness_setup import WitnessSetup
 from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.view import NodeView, view_of
 from mdcluster.core.why import no_writer_wait
+from mdcluster.core.writer.memory import WriterMemory
+from mdcluster.core.writer.term import WriterTerm
 
 GATED_EFFECTS = (
     effects.StartSync,

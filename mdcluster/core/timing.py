@@ -123,7 +123,7 @@ class Timing:
         process may exit, and the kernel feeds again as it closes the device (`watchdog_release` in
         drivers/watchdog/watchdog_dev.c). The third period ends in the reset.
 
-        This holds at every feature level. `_watchdog_wait.py` has the shorter wait of level 8.
+        This holds at every feature level. `watchdog_wait.py` has the shorter wait of level 8.
         """
         if self.watchdog_ms == 0:
             return None

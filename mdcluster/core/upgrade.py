@@ -10,7 +10,7 @@
   the change once every node has stored both old and new timings, and all earlier leases have ended.
 * A node gets a vote only after it has stored the timings in force.
 
-`leader/upgrade_reconciler.py` has the writer's side.
+`writer/upgrade_reconciler.py` has the writer's side.
 """
 
 from collections.abc import Callable, Collection

@@ -8,7 +8,7 @@ from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId
 from mdcluster.core.model.waits import Wait
-from mdcluster.core.quorum.reconfigure import WitnessSetup
+from mdcluster.core.ties.witness_setup import WitnessSetup
 from mdcluster.core.why import NodeComponents, waits, writes_while_catching_up
 
 

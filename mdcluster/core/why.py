@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from mdcluster.core.env import Env
-from mdcluster.core.leader.term import WriterTerm
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
@@ -19,12 +18,13 @@ from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CLUSTER_KEY, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.quorum.explain import shortfall
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.quorum.waiver import DeadPeerWaiver
-from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules.cluster.capacity import voter_limit_refusal
+from mdcluster.core.ties.explain import shortfall
+from mdcluster.core.ties.waiver import DeadPeerWaiver
+from mdcluster.core.ties.witness import WitnessVoter
 from mdcluster.core.upgrade import Upgrade
+from mdcluster.core.writer.term import WriterTerm
 
 
 class NodeComponents(Protocol):

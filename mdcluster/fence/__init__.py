@@ -1,0 +1,1 @@
+"""Fencing: the chain of methods (`chain.py`), and a folder for each of the larger methods."""

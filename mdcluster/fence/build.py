@@ -4,16 +4,16 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
-from mdcluster._host.programs import run_program
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
-from mdcluster.core.model._feature_table import Feature
-from mdcluster.fence._watchdog.spared_wait import configured_spared_ms
-from mdcluster.fence.agent import AgentFence
+from mdcluster.core.model.feature_table import Feature
+from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.passive import RebootFence, WatchdogFence
 from mdcluster.fence.process import ProcessFence
 from mdcluster.fence.provider import FenceObserver, FenceProvider
+from mdcluster.fence.watchdog.spared_wait import configured_spared_ms
+from mdcluster.host.programs import run_program
 
 
 def build_providers(

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from mdcluster.core.effects import Fence
 from mdcluster.core.events import Fenced, FencePending
-from mdcluster.core.model._fence_attempts import FenceAttempt
-from mdcluster.fence._attempts import attempt_of
+from mdcluster.core.model.fence_attempts import FenceAttempt
+from mdcluster.fence.attempts import attempt_of
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import Confirmed, FenceProvider, NotConfirmed
 

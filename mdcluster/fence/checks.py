@@ -8,13 +8,13 @@ from contextlib import suppress
 from os.path import realpath
 from pathlib import Path
 
-from mdcluster.blockdev import command_timeout_ms
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.cures import Cure
-from mdcluster.fence.agent_metadata import AgentMetadata, read_metadata
-from mdcluster.fence.pr_commands import Lun, ReservationError
-from mdcluster.fence.registrations import devices_matching
+from mdcluster.fence.agent.metadata import AgentMetadata, read_metadata
+from mdcluster.fence.reservations.commands import Lun, ReservationError
+from mdcluster.fence.reservations.registrations import devices_matching
+from mdcluster.host.blockdev import command_timeout_ms
 
 SECRET_OPTION_PATTERN = re.compile(
     r"(passw(or)?d|secret([_-]key)?|token|api[_-]?key|community|hexadecimal_kg)$"

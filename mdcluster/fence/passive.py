@@ -1,7 +1,7 @@
 """Fencing methods that only wait until a host has certainly stopped and its writes have landed.
 
 * Watchdog: a node feeds its watchdog only while it has an I/O lease, so a node that gets no lease
-  is reset within a known time (`Timing.watchdog_fence_ms` and `core/_watchdog_wait.py` say why).
+  is reset within a known time (`Timing.watchdog_fence_ms` and `core/watchdog_wait.py` say why).
   This requires a watchdog on every node, which the settings enforce.
 * Reboot: a host that presents a new boot ID has ended its previous boot. This requires the kernel
   driver, whose incarnations are boots, and that no two hosts have copies of one state directory.

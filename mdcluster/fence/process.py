@@ -23,7 +23,7 @@ from pathlib import Path
 from mdcluster.core.effects import Fence
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.errors import MdclusterError
-from mdcluster.fence import _service_locks
+from mdcluster.fence import service_locks
 from mdcluster.fence.provider import Confirmed, NotConfirmed
 
 DEADLINE_S = 2.0
@@ -143,7 +143,7 @@ def _evaluate_lock_file(fd: int, path: Path, incarnation: Incarnation) -> Confir
     is_last = incarnation == incarnations[-1]
     if is_last and not free:
         return NotConfirmed("its daemon is still alive; kill it, or wait until it answers")
-    if _service_locks.is_held(_service_locks.lock_path(path.parent, incarnation)):
+    if service_locks.is_held(service_locks.lock_path(path.parent, incarnation)):
         why = "the services of its failover have not stopped; see the log of its failover agent"
         return NotConfirmed(why, _SERVICES_RETRY_MS)
     return Confirmed("its daemon has exited" if is_last else "its daemon has restarted")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from mdcluster._host.programs import normal_priority_prefix
+from mdcluster.host.programs import normal_priority_prefix
 
 INPUT_MAX_BYTES = 4096
 """The limit for standard input. PIPE_BUF bytes fit into a pipe before the program reads them."""

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.timing import Timing
-from mdcluster.fence._watchdog.spared_wait import configured_spared_ms
-from mdcluster.fence.agent_metadata import AgentMetadata, seconds_as_ms
+from mdcluster.fence.agent.metadata import AgentMetadata, seconds_as_ms
 from mdcluster.fence.build import settle_ms
 from mdcluster.fence.provider import RESTART_GRACE_MS
+from mdcluster.fence.watchdog.spared_wait import configured_spared_ms
 
 RESUME_AFTER_FENCE_MS = 2_000
 """The assumed time from a dead writer's fence until writes to its suspended range resume."""

@@ -10,15 +10,15 @@ from mdcluster.core.events import PeerWaived
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import CLUSTER_KEY, DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.quorum.waiver import sole_peer
+from mdcluster.core.ties.waiver import sole_peer
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.ownership import adopted_elsewhere_message
 from mdcluster.members.survivor import has_newer_commit, write_continue_without_mark
 from mdcluster.requests.names import find_nodes
+from mdcluster.scheduling.workers import Workers
 from mdcluster.status.views import node_names
-from mdcluster.workers import Workers
 
 DEADLINE_MS: Final = 10_000
 

@@ -14,16 +14,16 @@ from mdcluster.control.verbs import Args, ContinueWithoutArgs, Verb
 from mdcluster.core.effects import ClientReply
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.errors import MdclusterError, RequestError
-from mdcluster.handlers._failover.commands import FailoverCommands
-from mdcluster.handlers._forecast.lookout import Lookout
 from mdcluster.handlers.continue_without import ContinueWithoutRequest
+from mdcluster.handlers.failover.commands import FailoverCommands
 from mdcluster.handlers.fence_ack import confirm_fencing, nodes_to_confirm
+from mdcluster.handlers.forecast.lookout import Lookout
 from mdcluster.handlers.health_monitor import HealthMonitor
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import Proposals
 from mdcluster.handlers.queries import Queries
 from mdcluster.handlers.shutdown import Shutdown
-from mdcluster.requests._failover.changes import FAILOVER_VERBS
+from mdcluster.requests.failover import FAILOVER_VERBS
 from mdcluster.requests.requests import BUILDERS
 from mdcluster.runtime import attribution, observe
 from mdcluster.status import dry_run

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.md._interface import Driver
+from mdcluster.md.driver import Driver
 
 
 def error_gate_waits(driver: Driver, states: Iterable[ArrayState], node: str) -> Iterator[WaitInfo]:

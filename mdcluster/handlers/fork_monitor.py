@@ -4,9 +4,8 @@ import logging
 from collections.abc import Iterator
 from typing import Final
 
-from mdcluster._tasks import every
 from mdcluster.control.arrays import ArrayDetail, WaitInfo
-from mdcluster.core._backoff import doubled
+from mdcluster.core.backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.waits import WaitCause
@@ -18,6 +17,7 @@ from mdcluster.members.forks import (
     fork_error_message,
     resolve_fork_hint,
 )
+from mdcluster.scheduling.tasks import every
 
 log = logging.getLogger(__name__)
 

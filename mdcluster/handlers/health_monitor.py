@@ -4,7 +4,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypeVar
 
-from mdcluster._tasks import every
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import ClusterStatus, WhyData
@@ -13,8 +12,8 @@ from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
-from mdcluster.handlers._forecast.monitor import ForecastMonitor
 from mdcluster.handlers.error_gate_waits import error_gate_waits
+from mdcluster.handlers.forecast.monitor import ForecastMonitor
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.mesh.roster import LinkState, LinkStatus
@@ -22,10 +21,11 @@ from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.runtime import observe
 from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.wait_exchange import PEER_WAITS_EXPIRY_S, merge_waits
+from mdcluster.scheduling.tasks import every
 from mdcluster.status import health, views
-from mdcluster.status._failover.cures import adapt_wait
-from mdcluster.status._node_states import NodeStates
+from mdcluster.status.failover.cures import adapt_wait
 from mdcluster.status.measurements import merge_measured_waits
+from mdcluster.status.node_states import NodeStates
 from mdcluster.status.wait_ages import WaitAges
 from mdcluster.write_gate import boottime_ms
 

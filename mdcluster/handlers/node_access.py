@@ -14,15 +14,15 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.view import NodeView
-from mdcluster.md._interface import Driver
-from mdcluster.md.driver import ArrayStatus, DriverError
+from mdcluster.md.driver import Driver
+from mdcluster.md.results import ArrayStatus, DriverError
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.requests.names import find_array, replace_uuids_with_paths
 from mdcluster.runtime import observe
 from mdcluster.runtime.loop import Runtime
 from mdcluster.status import views
-from mdcluster.status._failover.cures import adapt_refusal
 from mdcluster.status.differences import DisplayNames
+from mdcluster.status.failover.cures import adapt_refusal
 
 PROGRESS_INTERVAL_S: Final = 0.25
 """The longest interval at which a waiting command rechecks the state and reports progress."""

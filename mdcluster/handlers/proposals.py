@@ -35,17 +35,17 @@ from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
-from mdcluster.handlers._forecast.lookout import Lookout
+from mdcluster.handlers.forecast.lookout import Lookout
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
-from mdcluster.md.kernel import _udev
-from mdcluster.md.kernel.driver import KernelDriver
+from mdcluster.handlers.snapshots import LocalSnapshots
+from mdcluster.md.kernel import udev
+from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.requests.build import DEVICE_KEYWORDS
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.exclusive import deactivation_note
 from mdcluster.requests.names import find_array
 from mdcluster.requests.requests import RequestBuilder
-from mdcluster.runtime.effects.snapshots import LocalSnapshots
 from mdcluster.status import dry_run, views
 
 CACHED_REQUESTS_MAX: Final = 256
@@ -142,7 +142,7 @@ class Proposals:
         if isinstance(self._node.driver, KernelDriver):
             me = self._node.runtime.me
             for name in (s.name for s in states if s.uuid in starts and me not in s.running):
-                await _udev.settle(name)
+                await udev.settle(name)
         if verb is Verb.RESOLVE_FORK and self._forks:
             await self._forks.refresh()
         data = await self._snapshot_reply(verb, args, proposal)

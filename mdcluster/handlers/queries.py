@@ -9,7 +9,6 @@ from itertools import chain
 from typing import Final
 from uuid import uuid4
 
-from mdcluster.control._routine_waits import notable_reasons
 from mdcluster.control.arrays import (
     ArrayDetail,
     FailureInfo,
@@ -18,6 +17,7 @@ from mdcluster.control.arrays import (
     WaitResult,
     eta_of_all_syncs_s,
 )
+from mdcluster.control.routine_waits import notable_reasons
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import ClusterStatus, LinkInfo
 from mdcluster.control.verbs import ArrayArgs, NoArgs
@@ -29,21 +29,22 @@ from mdcluster.core.model.reasons import Reason, reason_of
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
-from mdcluster.handlers import _check_windows
-from mdcluster.handlers._forecast.monitor import ForecastMonitor
+from mdcluster.handlers import check_windows
+from mdcluster.handlers.forecast.monitor import ForecastMonitor
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.health_monitor import HealthMonitor, with_paths_in_advice
 from mdcluster.handlers.node_access import NodeAccess
-from mdcluster.md.driver import ArrayStatus
+from mdcluster.handlers.snapshots import LocalSnapshots
+from mdcluster.md.results import ArrayStatus
 from mdcluster.mesh.roster import LinkState, LinkStatus
 from mdcluster.requests.names import find_snapshot
 from mdcluster.runtime import observe
-from mdcluster.runtime.effects.snapshots import LocalSnapshots
 from mdcluster.runtime.wait_exchange import trim_to_fit_reply
-from mdcluster.status import _unfinished, health, views
-from mdcluster.status._node_states import NodeStates
+from mdcluster.status import health, views
 from mdcluster.status.mdstat_rows import MdstatRows
+from mdcluster.status.node_states import NodeStates
 from mdcluster.status.speed import SyncSpeeds
+from mdcluster.status.unfinished import AwaitedWork
 from mdcluster.status.wait_ages import WaitAges
 from mdcluster.status.write_caches import with_write_caches
 from mdcluster.version import VERSION
@@ -90,7 +91,7 @@ class Queries:
         self._node, self._health, self._peer_info = node, monitor, peer_info
         self._snapshots, self._forks, self._program_version = snapshots, forks, program_version
         self._failures, self._forecast = failures, forecast
-        self._check_windows = _check_windows.CheckWindows(node)
+        self._check_windows = check_windows.CheckWindows(node)
         self._speeds = SyncSpeeds()
         self._mdstat_cache = MdstatRows(self._speeds)
         self._idle_at_disconnect: set[NodeId] = set()
@@ -218,7 +219,7 @@ class Queries:
 
     async def wait(self, args: ArrayArgs, sink: ReplySink) -> None:
         state, waited = self._node.array(args.array), False
-        work, ages = _unfinished.AwaitedWork(), WaitAges()
+        work, ages = AwaitedWork(), WaitAges()
         while sync := await self._awaited_sync(state.uuid, sink, work):
             waited = True
             waits = views.named_waits(self._node.view())
@@ -232,7 +233,7 @@ class Queries:
         sink.done("", WaitResult(waited, unfinished, work.was_requested))
 
     async def _awaited_sync(
-        self, array: ArrayId, sink: ReplySink, work: _unfinished.AwaitedWork
+        self, array: ArrayId, sink: ReplySink, work: AwaitedWork
     ) -> SyncInfo | None:
         """Return the running or pending sync. Only the writer can confirm that there is none,
         because this node may have just started with an outdated state."""

@@ -5,16 +5,16 @@ from contextlib import suppress
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
-from mdcluster.md._interface import Driver
-from mdcluster.md.driver import DriverError
+from mdcluster.md.driver import Driver
+from mdcluster.md.results import DriverError
 from mdcluster.runtime.wait_exchange import ShutdownRequest, WaitExchange
 from mdcluster.status import views
-from mdcluster.status._failover.groups import infos
+from mdcluster.status.failover.groups import infos
 
 DEADLINE_S = 10.0
 

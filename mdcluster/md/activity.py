@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.io_counters import IoCounters
+from mdcluster.md.io.counters import IoCounters
 
 
 @dataclass(slots=True)

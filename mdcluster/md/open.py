@@ -5,16 +5,16 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from mdcluster.blockdev import DiskIdentity
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.md._interface import Driver
-from mdcluster.md.driver import DriverError
+from mdcluster.host.blockdev import DiskIdentity
+from mdcluster.md.driver import Driver
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.kernel.driver import KernelDriver
+from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.md.kernel.error_gates.gates import ErrorGates, has_multipath
 from mdcluster.md.kernel.error_gates.state import GatePolicy
+from mdcluster.md.results import DriverError
 from mdcluster.write_gate import GateCheck
 
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")

@@ -21,8 +21,8 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.errors import MdclusterError
-from mdcluster.md._interface import Driver
-from mdcluster.md.driver import ArrayStatus, DriverError, MemberStatus
+from mdcluster.md.driver import Driver
+from mdcluster.md.results import ArrayStatus, DriverError, MemberStatus
 
 
 class MissingMemberError(DriverError):

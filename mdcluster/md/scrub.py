@@ -4,10 +4,10 @@ from collections.abc import Callable, Sequence
 
 from mdcluster.core.model.array import Member, Mismatch, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.core.rules._copies.syncs import SyncRules, Versions
+from mdcluster.core.rules.copies.records import Copies
+from mdcluster.core.rules.copies.syncs import SyncRules, Versions
 from mdcluster.core.rules.sync.mismatches import merged
-from mdcluster.md._thin.map_policy import MapPolicy
+from mdcluster.md.thin.map_policy import MapPolicy
 
 SaveOverwritten = Callable[[DeviceId, int, bytes], None]
 """Durably saves a member's data from an array sector on. It blocks, and may raise DriverError."""

@@ -10,18 +10,18 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from uuid import UUID
 
-from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import AdoptArray
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._copies import importing, survivors
-from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.adoption import ADOPTED_BITMAP_SLOT
+from mdcluster.core.rules.copies import importing, survivors
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.geometry import array_size_sectors, copies_of, mirror_sets
 from mdcluster.core.rules.statecheck import level_problem, name_problem
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import DeviceScan, identity_of, lock_exclusive
 from mdcluster.members.errors import MembersError
 from mdcluster.members.records import last_commit

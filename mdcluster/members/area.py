@@ -19,12 +19,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from uuid import UUID
 
-from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.core.rules.old_copies import min_current_version
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members import errors
 from mdcluster.members.discovery.device_scan import ExclusiveLock, identity_of, lock_exclusive
 from mdcluster.members.forks import refuse_fork

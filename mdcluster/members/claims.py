@@ -7,16 +7,16 @@ wrong path does not show it at all. Abandoning a claim restores the block that t
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import NewMember
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
-from mdcluster.core.rules._copies.erasing import Target, permit_overwrite
-from mdcluster.core.rules._copies.twins import Clone, Undecided
+from mdcluster.core.rules.copies.erasing import Target, permit_overwrite
+from mdcluster.core.rules.copies.twins import Clone, Undecided
 from mdcluster.core.rules.hints import already_member_hint, remove_member_hint
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import (
     DeviceScan,
     ExclusiveLock,

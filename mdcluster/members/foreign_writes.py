@@ -10,12 +10,12 @@ from contextlib import suppress
 from typing import Literal, NamedTuple
 from uuid import UUID
 
-from mdcluster.blockdev import DiskIdentity
-from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.ids import CommitVersion
-from mdcluster.core.rules._copies.records import Finding
+from mdcluster.core.rules.copies.records import Finding
 from mdcluster.core.rules.old_copies import min_current_version
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.metadata.cluster_area import may_belong_to_member
 from mdcluster.metadata.device import DeviceReader

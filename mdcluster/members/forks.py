@@ -19,7 +19,7 @@ from mdcluster.members.records import last_commit
 from mdcluster.metadata.errors import DeviceError
 from mdcluster.metadata.scan import ScannedDevice, read_member
 from mdcluster.metadata.superblock import ROLE_MAX, Superblock
-from mdcluster.workers import Workers
+from mdcluster.scheduling.workers import Workers
 
 
 @dataclass(frozen=True, slots=True)

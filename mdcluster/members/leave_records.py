@@ -10,7 +10,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from mdcluster._scheduler import Urgency
 from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.errors import MdclusterError
@@ -21,7 +20,8 @@ from mdcluster.metadata.cluster_area import digest
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.layout import MAX_NODES
 from mdcluster.metadata.superblock import BLOCK
-from mdcluster.workers import Workers
+from mdcluster.scheduling.scheduler import Urgency
+from mdcluster.scheduling.workers import Workers
 
 RECORDS_OFFSET_BYTES: Final = NONCE_OFFSET_BYTES - MAX_NODES * BLOCK
 DEADLINE_MS: Final = 2000

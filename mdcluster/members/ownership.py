@@ -10,10 +10,10 @@ import hashlib
 from collections.abc import Callable
 from typing import Final
 
-from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.hints import forget_command
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.metadata.cluster_area import newest_header

@@ -17,18 +17,18 @@ from typing import Final
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges, intersection, overlaps
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.core.rules._copies.syncs import guarded_ranges
+from mdcluster.core.rules.copies.records import Copies
+from mdcluster.core.rules.copies.syncs import guarded_ranges
 from mdcluster.core.rules.data_loss import sectors_to_salvage
-from mdcluster.files import sync_dir, write_synced
-from mdcluster.md.driver import DriverError
+from mdcluster.host.files import sync_dir, write_synced
 from mdcluster.md.raid import geometry_of
+from mdcluster.md.results import DriverError
 from mdcluster.md.salvage import PAGE_SECTORS, poison
 from mdcluster.md.scrub import SaveOverwritten
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DeviceError, MetadataError
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.workers import IoTimeoutError, Workers
+from mdcluster.scheduling.workers import IoTimeoutError, Workers
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from typing import Protocol
 
 import zmq
 
-from mdcluster.core._backoff import doubled
+from mdcluster.core.backoff import doubled
 from mdcluster.mesh import handshake
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh.hello import Greeting

@@ -18,9 +18,8 @@ from functools import partial
 
 import zmq
 
-from mdcluster._tasks import every, start_monitor
 from mdcluster.config.keystore import KeyPair
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh import rtt
 from mdcluster.mesh.dial import keep_dialling
@@ -41,6 +40,7 @@ from mdcluster.mesh.roster import (
 )
 from mdcluster.mesh.tcp import Endpoint, format_endpoint, missing_address_warnings
 from mdcluster.mesh.zap import ZapHandler
+from mdcluster.scheduling.tasks import every, start_monitor
 
 OnMessage = Callable[[str, bytes], None]
 OnUp = Callable[[Hello], None]

@@ -21,7 +21,7 @@ from typing import Final, Self, TypeVar
 from uuid import uuid4
 
 from mdcluster.metadata import errors
-from mdcluster.metadata._own_writes import write_in_flight
+from mdcluster.metadata.own_writes import write_in_flight
 from mdcluster.metadata.superblock import BLOCK
 
 BLKGETSIZE64: Final = 0x80081272  # linux/fs.h, _IOR(0x12, 114, size_t)

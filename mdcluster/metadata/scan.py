@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import Final
 from uuid import UUID
 
-from mdcluster.blockdev import duplicate_device_advice
+from mdcluster.host.blockdev import duplicate_device_advice
 from mdcluster.metadata import errors, layout
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.cluster_area import AreaHeader, newest_header

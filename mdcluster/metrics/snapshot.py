@@ -5,9 +5,9 @@ from itertools import chain
 
 from prometheus_client import Metric
 
-from mdcluster.control._failover import failure_count, is_outage, troubled_guests
-from mdcluster.control._forecast import ForecastState
 from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
+from mdcluster.control.failover import failure_count, is_outage, troubled_guests
+from mdcluster.control.forecast import ForecastState
 from mdcluster.control.member_io import MemberCounters
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.mesh.refusals import RefusalReason

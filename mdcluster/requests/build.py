@@ -18,13 +18,13 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
-from mdcluster.core.rules._copies import returns
-from mdcluster.core.rules._copies.erasing import at_path_only
-from mdcluster.core.rules._copies.older import with_way_back
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.core.rules._copies.twins import Clone, Undecided, naming_refusal
 from mdcluster.core.rules.adoption import adoption_problem
 from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.copies import returns
+from mdcluster.core.rules.copies.erasing import at_path_only
+from mdcluster.core.rules.copies.older import with_way_back
+from mdcluster.core.rules.copies.records import Copies
+from mdcluster.core.rules.copies.twins import Clone, Undecided, naming_refusal
 from mdcluster.core.rules.creation import why_not_erase
 from mdcluster.core.rules.geometry import copies_of, survives_without
 from mdcluster.core.rules.hints import forget_command, remove_command

@@ -15,15 +15,15 @@ from mdcluster.core.model.ids import MEMBERS_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
 from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.model.refusal_texts import FORCE_HINT, OVERWRITE_HINT
-from mdcluster.core.rules._copies.twins import Clone, Undecided
+from mdcluster.core.rules.copies.twins import Clone, Undecided
 from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import ordered_mirror_sets
 from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.core.rules.sync.bad_sectors import unreadable_limit_problem
-from mdcluster.devnames import array_name_of
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
+from mdcluster.host.devnames import array_name_of
 from mdcluster.members.claims import why_not_claim
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata import bitmap

@@ -4,15 +4,15 @@ import re
 from collections.abc import Container, Iterable, Mapping, Sequence
 from uuid import UUID
 
-from mdcluster.core.model._message_parts import parts_of
 from mdcluster.core.model.array import ArrayState, Member, Snapshot
 from mdcluster.core.model.cures import Cure, Hint, cures_of, mdcadm
 from mdcluster.core.model.ids import DeviceId, NodeId
+from mdcluster.core.model.message_parts import parts_of
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._copies.twins import naming_refusal
-from mdcluster.devnames import array_name_of, kernel_names
+from mdcluster.core.rules.copies.twins import naming_refusal
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
+from mdcluster.host.devnames import array_name_of, kernel_names
 from mdcluster.members.discovery.device_scan import DeviceScan
 
 _HEX_UUID = re.compile(r"[0-9a-fA-F]{32}")

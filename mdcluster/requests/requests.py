@@ -9,7 +9,6 @@ from typing import Any, Final, Protocol
 from mdcluster.config.sites import SiteSettings
 from mdcluster.control import verbs
 from mdcluster.control.verbs import Args, MemberArgs, MemberStep, ReplaceArgs, Scope, Verb
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.changes import (
     AddMember,
@@ -21,41 +20,42 @@ from mdcluster.core.model.changes import (
     RemoveMember,
 )
 from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import MEMBERS_MAX, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules import data_loss
-from mdcluster.core.rules._copies import survivors
-from mdcluster.core.rules._copies.fitting import block_size_refusal
-from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
-from mdcluster.core.rules._copies.twins import Clone
+from mdcluster.core.rules.copies import survivors
+from mdcluster.core.rules.copies.fitting import block_size_refusal
+from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.copies.twins import Clone
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.view import NodeView
-from mdcluster.devnames import array_name_of
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.formatting import excerpt
+from mdcluster.host.devnames import array_name_of
 from mdcluster.members.adoption import stand_in_paths
 from mdcluster.members.discovery.device_scan import DeviceScan
+from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.forks import ForkDetector
-from mdcluster.members.members import MemberDisks
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
 from mdcluster.metadata.superblock import ROLE_MAX
 from mdcluster.requests import build, snapshots
-from mdcluster.requests._failover.changes import (
+from mdcluster.requests.change_request import ChangeRequest, Changes
+from mdcluster.requests.creation import create_or_replace
+from mdcluster.requests.exclusive import exclusive_change, with_local_owner
+from mdcluster.requests.failover import (
     FAILOVER_VERBS,
     AnyFailoverArgs,
     clearing_change,
     failover_change,
 )
-from mdcluster.requests._import_clone import import_clone
-from mdcluster.requests.change_request import ChangeRequest, Changes
-from mdcluster.requests.creation import create_or_replace
-from mdcluster.requests.exclusive import exclusive_change, with_local_owner
 from mdcluster.requests.forks import resolve_fork
+from mdcluster.requests.import_clone import import_clone
 from mdcluster.requests.names import find_array, find_member, replace_uuids_with_paths
 from mdcluster.requests.placement import MemberOptions, new_member_paths, with_placement
 from mdcluster.requests.scope import with_scope
-from mdcluster.status._failover.cures import adapt_refusal
+from mdcluster.status.failover.cures import adapt_refusal
 from mdcluster.status.views import array_states, connected_nodes, node_names
 
 _AddMemberArgs = verbs.CreateArgs | verbs.ManageArgs | MemberArgs | verbs.GrowArgs

@@ -9,12 +9,12 @@ from mdcluster.core.model.changes import ForgetSnapshot, ReAddMember, SetSnapsho
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.core.rules._copies.survivors import split_warning
+from mdcluster.core.rules.copies.records import Copies
+from mdcluster.core.rules.copies.survivors import split_warning
 from mdcluster.core.view import NodeView
-from mdcluster.devnames import array_name_of
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
+from mdcluster.host.devnames import array_name_of
 from mdcluster.requests.change_request import ChangeRequest, DeviceScans
 from mdcluster.requests.names import find_array, find_member, find_snapshot
 from mdcluster.status.views import array_states, connected_nodes, node_names

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.rules._copies.reads import distrusted
-from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.copies.reads import distrusted
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.errors import RequestError
 from mdcluster.members.discovery.device_scan import DeviceScan

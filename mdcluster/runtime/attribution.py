@@ -12,7 +12,7 @@ from typing import Final
 from mdcluster.control.access import Caller
 from mdcluster.control.credentials import safe_name
 from mdcluster.control.verbs import ChangeArgs, ManageArgs, Verb
-from mdcluster.devnames import array_name_of
+from mdcluster.host.devnames import array_name_of
 from mdcluster.runtime.observe import EventFields
 from mdcluster.status.request_options import request_options
 

@@ -45,7 +45,7 @@ from mdcluster.core.effects import (
 )
 from mdcluster.core.model.ids import NodeId
 from mdcluster.errors import MdclusterError
-from mdcluster.runtime.store import (
+from mdcluster.runtime.journal.store import (
     BATCH_MAX,
     EntryRecord,
     HardStateRecord,

@@ -6,13 +6,13 @@ from contextlib import suppress
 from typing import Final
 
 from mdcluster.control.arrays import WaitInfo
-from mdcluster.core._backoff import doubled
+from mdcluster.core.backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules._copies.records import Evidence
+from mdcluster.core.rules.copies.records import Evidence
 from mdcluster.core.rules.snapshots import snapshot_array
-from mdcluster.md._interface import Driver
-from mdcluster.md.driver import DriverError
+from mdcluster.md.driver import Driver
+from mdcluster.md.results import DriverError
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.status.measurements import ArrayMeasurements, SuperblockProbe
 from mdcluster.write_gate import boottime_ms

@@ -27,7 +27,7 @@ from mdcluster.control.history import (
     HistoryEntry,
 )
 from mdcluster.control.json_records import from_json, to_json
-from mdcluster.files import read_bounded
+from mdcluster.host.files import read_bounded
 
 FILE = "history"
 ENTRIES_MAX: Final = 4096

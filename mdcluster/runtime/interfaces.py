@@ -39,7 +39,7 @@ class Fencing(Protocol):
 
 
 class WatchdogFeeder(Protocol):
-    """This host's watchdog, implemented by `mdcluster.fence.watchdog.Watchdog`."""
+    """This host's watchdog, implemented by `mdcluster.fence.watchdog.device.Watchdog`."""
 
     def allow(self, until_ms: int) -> None: ...
 

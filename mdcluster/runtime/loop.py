@@ -25,13 +25,13 @@ from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.watchdog import NoWatchdog
+from mdcluster.fence.watchdog.device import NoWatchdog
 from mdcluster.runtime import observe
 from mdcluster.runtime.effect_queue import EffectQueue, Journal
 from mdcluster.runtime.inbox import Inbox
 from mdcluster.runtime.interfaces import Core, PeerMesh, WatchdogFeeder
+from mdcluster.runtime.journal.store import StartRecord
 from mdcluster.runtime.remote import CallReply, CallRequest, RemoteCalls
-from mdcluster.runtime.store import StartRecord
 from mdcluster.runtime.wait_exchange import (
     Request,
     ShutdownRequest,

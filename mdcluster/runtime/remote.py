@@ -11,13 +11,13 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from mdcluster._tasks import start_job
 from mdcluster.control.json_records import to_json
 from mdcluster.control.protocol import LINE_MAX_BYTES
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId, Text
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.errors import MdclusterError
+from mdcluster.scheduling.tasks import start_job
 from mdcluster.wire.schema import BINARY_MAX_BYTES
 
 log = logging.getLogger(__name__)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.runtime.effect_queue import Journal
-from mdcluster.runtime.store import Record
+from mdcluster.runtime.journal.store import Record
 
 SLOW_WRITE_S = 0.25
 """The disk is reported as slow once two consecutive writes have each taken this long."""

@@ -12,16 +12,16 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
-from mdcluster._tasks import start_job
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.protocol import LINE_MAX_BYTES
 from mdcluster.control.status import WhyData
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import WireCures, from_wire
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import NodeId, Text
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.status._node_states import FENCED_NOTICE
+from mdcluster.scheduling.tasks import start_job
+from mdcluster.status.node_states import FENCED_NOTICE
 
 DEADLINE_S = 1.0
 ANNOUNCE_INTERVAL_S = 1.5

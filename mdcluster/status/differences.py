@@ -7,12 +7,12 @@ from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.rules.cluster._votes import majority
+from mdcluster.core.rules.cluster.votes import majority
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.formatting import sync_budget_text
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.status import _remembered, _unfinished
+from mdcluster.status import remembered, unfinished
 
 StateProperty = Callable[[ArrayState], object]
 
@@ -61,7 +61,7 @@ def _configuration_differences(before: ClusterState, after: ClusterState) -> Ite
         yield f"syncs: {sync_budget_text(*astuple(after.sync_budget))}"
     for node in sorted({*before.drained} ^ {*after.drained}):
         yield f"{node} is {'drained' if node in after.drained else 'no longer drained'}"
-    yield from _remembered.fence_differences(before, after)
+    yield from remembered.fence_differences(before, after)
     old = dict(before.timing)
     changed = [f"{k} {old[k]} -> {v}" for k, v in after.timing if old.get(k, v) != v]
     if changed:
@@ -182,7 +182,7 @@ def _array_differences(
     for what, value_of in properties.items():
         yield from _property_difference(what, value_of, before, after)
     if before is not None:
-        yield from _unfinished.differences(before, after)
+        yield from unfinished.differences(before, after)
         yield from _property_difference("crash repair", _crash_repair_text, before, after)
         yield from _property_difference(
             "sectors to repair", lambda s: format_ranges(s.suspect_ranges) or "none", before, after

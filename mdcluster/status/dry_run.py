@@ -1,14 +1,13 @@
 """Descriptions of dry runs: the steps that each node would take for a change.
 
 The md steps come from the planner that real changes use, `mdcluster.md.plan`. The other steps
-mirror `mdcluster.core.leader.commit.commits`. This module does no I/O.
+mirror `mdcluster.core.writer.commit.commits`. This module does no I/O.
 """
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
-from mdcluster.core.leader.commit.rounds import RoundKind
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import (
     AddMember,
@@ -31,11 +30,12 @@ from mdcluster.core.model.features import tag_of
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.rules.geometry import array_size_sectors, mirror_sets, needs_sync
+from mdcluster.core.writer.commit.rounds import RoundKind
 from mdcluster.formatting import plural
 from mdcluster.md import plan as md
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.status._failover.groups import group_differences
 from mdcluster.status.differences import DisplayNames, differences
+from mdcluster.status.failover.groups import group_differences
 
 PLACEHOLDER_BITMAP_OFFSET = 0
 

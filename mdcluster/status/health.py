@@ -15,15 +15,13 @@ from mdcluster.control.arrays import (
     WaitInfo,
 )
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
-from mdcluster.core.leader.auto_re_add import first_re_add_delay_ms
-from mdcluster.core.leader.waits import fencing_hint, restarted_node_texts
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import DEVICE, Hint, cures_of, mdcadm, start_arguments
 from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules._copies import overwritten
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.core.rules._copies.returns import Return, failed_by_errors
+from mdcluster.core.rules.copies import overwritten
+from mdcluster.core.rules.copies.records import Copies
+from mdcluster.core.rules.copies.returns import Return, failed_by_errors
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.hints import (
     absent_members_text,
@@ -36,7 +34,9 @@ from mdcluster.core.rules.snapshots import assignable_roles
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.view import NodeView
-from mdcluster.status._failover.cures import adapt_wait
+from mdcluster.core.writer.auto_re_add import first_re_add_delay_ms
+from mdcluster.core.writer.waits import fencing_hint, restarted_node_texts
+from mdcluster.status.failover.cures import adapt_wait
 from mdcluster.status.views import array_states, connected_nodes, node_names
 from mdcluster.status.wait_ages import with_cures
 

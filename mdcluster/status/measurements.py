@@ -9,13 +9,13 @@ from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.cures import Hint, mdcadm, start_arguments, stop_arguments
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules._copies import overwritten
-from mdcluster.core.rules._copies.ailments import Ailment, ailment_of
-from mdcluster.core.rules._copies.older import with_way_back
-from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.copies import overwritten
+from mdcluster.core.rules.copies.ailments import Ailment, ailment_of
+from mdcluster.core.rules.copies.older import with_way_back
+from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules.hints import add_mirror_command
 from mdcluster.md.activity import ActivitySample, RequestCounts
-from mdcluster.md.io_counters import IoCounters
+from mdcluster.md.io.counters import IoCounters
 from mdcluster.status.slow_members import MemberLatencies
 
 FAILED_READS_MAX: Final = 1

@@ -51,8 +51,8 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules._failover import group_of
-from mdcluster.core.rules.cluster._votes import majority, votes_of
+from mdcluster.core.rules.cluster.votes import majority, votes_of
+from mdcluster.core.rules.failover.groups import group_of
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
     needs_sync,
@@ -65,13 +65,13 @@ from mdcluster.core.rules.snapshots import snapshot_array
 from mdcluster.core.rules.sync.bad_sectors import unreadable_ranges
 from mdcluster.core.rules.sync.unowned import is_sync_due, is_unowned, reported_state
 from mdcluster.core.view import NodeView
-from mdcluster.devnames import kernel_names
-from mdcluster.md.driver import ArrayStatus
+from mdcluster.host.devnames import kernel_names
+from mdcluster.md.results import ArrayStatus
 from mdcluster.members.discovery.registry import ClusterMember
 from mdcluster.mesh.roster import LinkStatus
 from mdcluster.metadata import bitmap
-from mdcluster.status import _remembered, _unfinished
-from mdcluster.status._failover import groups
+from mdcluster.status import remembered, unfinished
+from mdcluster.status.failover import groups
 from mdcluster.status.speed import SyncSpeeds
 
 WRITER_ROLE = "writer"
@@ -152,7 +152,7 @@ def status(view: NodeView, state: LocalState, version: str = "") -> ClusterStatu
         continues_without=node_names(view).get(view.waived, "") if view.waived else "",
         sync_budget=SyncBudgetInfo(*astuple(view.cluster.sync_budget)),
         failovers=groups.infos(view),
-        failed_fences=_remembered.failed_fences(view.cluster),
+        failed_fences=remembered.failed_fences(view.cluster),
     )
 
 
@@ -263,7 +263,7 @@ def named_waits(view: NodeView, array: ArrayId | None = None) -> tuple[WaitInfo,
     ]
     for state in (one for one in states if array is None or one.uuid == array):
         found += [*_paused_or_readonly_waits(state), *_migration_waits(state, names)]
-        found += _unfinished.waits(state)
+        found += unfinished.waits(state)
     return (*found, *groups.waits(view, array))
 
 
@@ -435,7 +435,7 @@ def _detail(
         mismatched_sectors=state.mismatched_sectors,
         readonly=state.readonly,
         paused_s=state.paused_since_s,
-        unfinished=_unfinished.info(state),
+        unfinished=unfinished.info(state),
         last_check=_last_check(state),
         crash_repair=_crash_repair_info(view, state, speeds),
         block_bytes=state.block_bytes,
@@ -618,7 +618,7 @@ def sync_info(view: NodeView, state: ArrayState, speeds: SyncSpeeds) -> SyncInfo
     if sync is None or sync.background:
         due = needs_sync(state)
         if due is None:
-            work = _unfinished.info(state) if _unfinished.is_pending(state) else None
+            work = unfinished.info(state) if unfinished.is_pending(state) else None
             return work and SyncInfo(work.kind, SyncState.PENDING, work.position_sectors, end)
         return SyncInfo(
             SyncKindName(due.value), SyncState.PENDING, _sync_start_position(state, due), end

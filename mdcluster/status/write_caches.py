@@ -4,9 +4,9 @@ import asyncio
 import os
 from contextlib import suppress
 
-from mdcluster.blockdev import read_attribute, sysfs_dir
 from mdcluster.control.arrays import ArrayDetail, MemberInfo
-from mdcluster.md._thin.survey import thin_storage
+from mdcluster.host.blockdev import read_attribute, sysfs_dir
+from mdcluster.md.thin.survey import thin_storage
 
 READ_TIMEOUT_S = 1.0
 """The timeout for sysfs reads, which block while the kernel freezes a hanging disk's queue."""

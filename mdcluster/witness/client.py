@@ -18,7 +18,7 @@ from mdcluster.core.model.ids import U32, NodeId
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 from mdcluster.errors import MdclusterError
 from mdcluster.wire.codec import Codec
-from mdcluster.witness import _log
+from mdcluster.witness import log as snapshot_log
 
 
 class WitnessError(MdclusterError):
@@ -78,7 +78,7 @@ class _LogBackend(Protocol):
     block_bytes: int  # a torn write can damage every block that it touches
     refuses_late_writes: bool
 
-    def write_piece(self, register: Register, piece: _log.Piece) -> None:
+    def write_piece(self, register: Register, piece: snapshot_log.Piece) -> None:
         """Durably store `piece`, and `register` no earlier. Call `read` first."""
 
 
@@ -90,7 +90,7 @@ def load_snapshot(backend: Backend, register: Register) -> WitnessSnapshot:
             "being replaced; the next writer stores them again"
         )
     if register.snapshot_is_log:
-        return _log.decode(CODEC, data)
+        return snapshot_log.decode(CODEC, data)
     return CODEC.decode_as(WitnessSnapshot, zlib.decompress(data))
 
 
@@ -103,7 +103,7 @@ class WitnessClient:
         self._snapshot_cache: tuple[WitnessSnapshot, bytes, bytes] | None = None
         self._log_backend = backend if isinstance(backend, _LogBackend) else None
         # The logs that this node may append to, by digest. A failed write may have stored either.
-        self._logs: dict[bytes, _log.Log] = {}
+        self._logs: dict[bytes, snapshot_log.Log] = {}
         # A campaign fetches the same snapshot at least twice. The key is the digest.
         self._fetched: dict[bytes, WitnessSnapshot] = {}
 
@@ -161,7 +161,7 @@ class WitnessClient:
         new, changed = replace(old, serial=old.serial + 1, record=record), None
         log = self._logs.get(old.snapshot_digest)
         if snapshot is not None and not (log and log.snapshot == snapshot):
-            if self._log_backend and _log.is_needed(snapshot):
+            if self._log_backend and snapshot_log.is_needed(snapshot):
                 self._write_log(self._log_backend, new, snapshot)
                 return
             data, digest = self._encode(snapshot)
@@ -178,9 +178,9 @@ class WitnessClient:
     ) -> None:
         """Store `snapshot`. `register` is the next to write, and still describes the old one."""
         old = self._logs.get(register.snapshot_digest)
-        encoder = _log.Encoder(CODEC, backend.block_bytes)
+        encoder = snapshot_log.Encoder(CODEC, backend.block_bytes)
         log, data = encoder.update(old, snapshot, register.record.sent_ms)
-        if log.size_bytes > _log.SIZE_MAX_BYTES:
+        if log.size_bytes > snapshot_log.SIZE_MAX_BYTES:
             raise WitnessError(
                 f"{self.backend.location}: {log.size_bytes} bytes of commits do not fit; release "
                 "arrays, or use another voter instead of the witness"
@@ -191,8 +191,10 @@ class WitnessClient:
         start_bytes = log.size_bytes - len(data)
         count = register.snapshot_count if start_bytes else register.snapshot_count + 1
         *early, last = (
-            _log.Piece(count % 2, start_bytes + at, data[at : at + _log.PIECE_MAX_BYTES])
-            for at in range(0, len(data), _log.PIECE_MAX_BYTES)
+            snapshot_log.Piece(
+                count % 2, start_bytes + at, data[at : at + snapshot_log.PIECE_MAX_BYTES]
+            )
+            for at in range(0, len(data), snapshot_log.PIECE_MAX_BYTES)
         )
         assert self.id is not None
         for piece in early:

@@ -16,7 +16,7 @@ from uuid import UUID, uuid4
 from mdcluster.core.model.ids import NodeId
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.superblock import BLOCK
-from mdcluster.witness import _log
+from mdcluster.witness import log
 from mdcluster.witness.client import CODEC, Register, WitnessContents, WitnessError
 
 MAGIC: Final = b"MDCLQDSK"
@@ -148,9 +148,9 @@ class QuorumDisk:
             return device.read(offset, min(register.snapshot_bytes, SNAPSHOT_BYTES))
 
     def write(self, register: Register, snapshot: bytes | None) -> None:
-        self.write_piece(register, _log.Piece(register.snapshot_count % 2, 0, snapshot or b""))
+        self.write_piece(register, log.Piece(register.snapshot_count % 2, 0, snapshot or b""))
 
-    def write_piece(self, register: Register, piece: _log.Piece) -> None:
+    def write_piece(self, register: Register, piece: log.Piece) -> None:
         node = register.record.node
         if node not in self.slots:
             self.slots[node] = self._take_slot()

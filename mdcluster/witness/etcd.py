@@ -11,7 +11,7 @@ from uuid import UUID, uuid4, uuid5
 
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.core.model.ids import NodeId
-from mdcluster.witness import _log
+from mdcluster.witness import log
 from mdcluster.witness.client import CODEC, Register, WitnessContents, WitnessError
 from mdcluster.witness.etcd_gateway import EtcdGateway, Json
 
@@ -68,7 +68,7 @@ class EtcdWitness:
         values = {} if snapshot is None else {f"snapshots/{register.record.node}": snapshot}
         self._put_register(register, values)
 
-    def write_piece(self, register: Register, piece: _log.Piece) -> None:
+    def write_piece(self, register: Register, piece: log.Piece) -> None:
         area = f"logs/{register.record.node}/{piece.area}/"
         name = f"{area}{piece.offset_bytes:08}"
         rest = {"key": self._key(name + "\0"), "range_end": self._key(area + "\x7f")}

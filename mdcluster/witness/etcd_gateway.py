@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 import requests
 
 from mdcluster.config.quorum import QuorumSettings
-from mdcluster.files import read_bounded
+from mdcluster.host.files import read_bounded
 from mdcluster.witness.client import WitnessError
 
 DEFAULT_PORT: Final = 2379

@@ -8,16 +8,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
-from mdcluster._scheduler import Urgency
-from mdcluster._tasks import every, start_vital
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.core.effects import AccessWitness
 from mdcluster.core.events import Event, WitnessAccessed, WitnessConfigured
 from mdcluster.core.model.cluster import ClusterState, Witness
 from mdcluster.errors import MdclusterError
+from mdcluster.scheduling.scheduler import Urgency
+from mdcluster.scheduling.tasks import every, start_vital
+from mdcluster.scheduling.workers import Workers
 from mdcluster.witness.backends import open_backend, quota_warning
 from mdcluster.witness.client import WitnessClient, WitnessError
-from mdcluster.workers import Workers
 
 ID_POLL_INTERVAL_S: Final = 0.5
 QUOTA_CHECK_INTERVAL_S: Final = 3600

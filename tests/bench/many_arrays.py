@@ -9,7 +9,7 @@ from pathlib import Path
 
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.daemon.resources import REALTIME_PRIORITY
-from mdcluster.handlers import _clone_monitor
+from mdcluster.handlers import clone_monitor
 from tests.bench import scale
 from tests.bench.figures import Figure, progress
 from tests.bench.lab import BenchLab
@@ -63,7 +63,7 @@ def _measure(base: Path, nodes: int, settings: str, arrays: int) -> list[Figure]
 
 def _avoid_scan_of_new_disks() -> None:
     """The daemons scan all disks once after some were added, which is no part of a failover."""
-    left_s = -time.monotonic() % _clone_monitor.INTERVAL_S
+    left_s = -time.monotonic() % clone_monitor.INTERVAL_S
     if left_s < 1.5 * TARGET_S:
         time.sleep(left_s + SCAN_S)
 

@@ -4,7 +4,7 @@ import json
 import sys
 
 from mdcluster.control.json_records import from_json
-from mdcluster.core.rules._forecast.facts import NodeFacts
+from mdcluster.core.rules.forecast.facts import NodeFacts
 from tests.cluster.commands import mdcadm
 from tests.cluster.faulty_daemon_env import FAULTS_ENV_VAR
 from tests.cluster.fence_agent import AGENT

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from mdcluster.control.json_records import to_json
 from mdcluster.daemon import main
-from mdcluster.daemon._forecast.finder import FactFinder
+from mdcluster.daemon.trials.finder import FactFinder
 from mdcluster.fence import provider
 from mdcluster.mesh.mesh import Mesh
 from tests.cluster.faulty_daemon_env import FAULTS_ENV_VAR

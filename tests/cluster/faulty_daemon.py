@@ -43,18 +43,18 @@ from typing import Any
 from mdcluster.core.local.responder import RoundResponder
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.daemon import main, startup
-from mdcluster.md import aio, member_io
 from mdcluster.md import open as opening
-from mdcluster.md._thin.survey import Survey, survey_member
-from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Direction, DiskAccess, FaultInjector, IoPurpose
+from mdcluster.md.io import aio, member
+from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose
+from mdcluster.md.results import ArrayBusyError, DriverError, HungError
+from mdcluster.md.thin.survey import Survey, survey_member
 from mdcluster.members.discovery import registry
 from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.metadata import device
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
+from mdcluster.runtime.journal.store import Store
 from mdcluster.runtime.loop import Runtime
-from mdcluster.runtime.store import Store
 from mdcluster.witness.disk import QuorumDisk
 from mdcluster.write_gate import WriteGate, WriteGateClosedError, boottime_ms
 from tests.cluster.faulty_daemon_env import FAULTS_ENV_VAR
@@ -276,7 +276,7 @@ if __name__ == "__main__":
     Runtime.message = message_unless_cut
     QuorumDisk.write = write_unless_hung
     aio.Context.run = run_or_die
-    member_io.survey_member = survey_if_thin
+    member.survey_member = survey_if_thin
     RoundResponder.on_abandon = abandon_unless_missed
     setattr(registry, "candidate_paths", scan_candidates)  # noqa: B010
     RECORDER.record("start", at_s=time.time())

@@ -175,7 +175,7 @@ def _preload(kind):
         # Each daemon would otherwise compile the codecs of the levels that it passes through.
         features = importlib.import_module("mdcluster.core.model.features")
         for level in (features.FIRST_FEATURE_LEVEL, features.MAX_FEATURE_LEVEL):
-            for module in ("mdcluster.runtime.loop", "mdcluster.runtime.store"):
+            for module in ("mdcluster.runtime.loop", "mdcluster.runtime.journal.store"):
                 importlib.import_module(module)._codec(level)
 
 

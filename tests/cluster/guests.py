@@ -1,7 +1,7 @@
 """A cluster with keys, in which every node has a mock of libvirt, and the array r is for guests."""
 
-from mdcluster.daemon._guests.bundles import expanded
-from mdcluster.daemon._guests.store import Store
+from mdcluster.failover.guests.bundles import expanded
+from mdcluster.failover.guests.store import Store
 from tests.cluster.commands import assert_succeeded, create, mdcadm
 from tests.cluster.harness import Cluster
 from tests.support import mock_libvirt

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import NodeArgs, ReloadArgs, Verb
-from mdcluster.runtime.store import FIRST_FORMAT_HEADER
+from mdcluster.runtime.journal.store import FIRST_FORMAT_HEADER
 from tests.cluster import fork_server
 from tests.cluster.admin import InProcessMdcadm
 from tests.cluster.harness import DAEMON, TIMEOUT_S, Cluster, free_ports, until_readable

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.daemon._failover.records import Mailbox
-from mdcluster.daemon._shutdown_guard.processes import stat_fields
+from mdcluster.failover.model.records import Mailbox
+from mdcluster.host.processes import stat_fields
 from tests import released
 from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
 from tests.cluster.harness import Cluster

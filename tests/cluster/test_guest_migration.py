@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mdcluster.daemon._failover.records import Mailbox
+from mdcluster.failover.model.records import Mailbox
 from tests.cluster.commands import mdcadm, refusal
 from tests.cluster.guests import DISKS, Hypervisors, stored
 from tests.support import mock_libvirt

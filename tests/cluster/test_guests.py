@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.daemon._shutdown_guard.processes import stat_fields
+from mdcluster.host.processes import stat_fields
 from mdcluster.metrics.snapshot import metric_families
 from tests.cluster.commands import create, mdcadm, refusal
 from tests.cluster.guests import DISKS, Hypervisors, stored

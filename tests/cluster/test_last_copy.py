@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import AssembleArgs, CreateArgs, GrowArgs, StopArgs, Verb
-from mdcluster.md.nbd.protocol import NbdError
+from mdcluster.md.embedded.nbd.protocol import NbdError
 from tests.blocks import BLOCK_BYTES, Block
 from tests.cluster.arrays import IMAGE_MIB, start_with_array, states
 from tests.cluster.harness import TIMEOUT_S

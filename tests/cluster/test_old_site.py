@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mdcluster.md.nbd.protocol import NbdError
+from mdcluster.md.embedded.nbd.protocol import NbdError
 from tests.cluster.admin import InProcessMdcadm
 from tests.cluster.harness import TIMEOUT_S
 from tests.cluster.pattern_io import write

@@ -17,7 +17,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion
 from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.members.survivor import has_newer_commit
 from mdcluster.metadata.scan import read_member
-from mdcluster.runtime.store import Store
+from mdcluster.runtime.journal.store import Store
 from mdcluster.witness.client import CODEC
 from tests.cluster.two_nodes import TwoNodeCluster, mdcadm
 from tests.etcd import Etcd

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from mdcluster.control.verbs import NoArgs, Verb
-from mdcluster.daemon._storage_test.marked import ARRAY_BLOCKS, MAGIC
+from mdcluster.daemon.storage_test.marked import ARRAY_BLOCKS, MAGIC
 from tests.cluster.commands import mdcadm, refusal
 from tests.cluster.harness import Cluster
 from tests.timings import TIMEOUT_S

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.rules._forecast.accesses import TRIALS, Access, Trial
-from mdcluster.core.rules._forecast.facts import Flaw
+from mdcluster.core.rules.forecast.accesses import TRIALS, Access, Trial
+from mdcluster.core.rules.forecast.facts import Flaw
 from tests.cluster.audited import Audited
 from tests.cluster.commands import create
 

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from mdcluster.files import open_fd
+from mdcluster.host.files import open_fd
 from tests.cluster.admin import mdcadm_runner
 from tests.support.sparse import allocated_pages
 

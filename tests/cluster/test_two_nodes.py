@@ -6,7 +6,7 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from mdcluster.members.survivor import write_continue_without_mark
-from mdcluster.runtime.store import Store
+from mdcluster.runtime.journal.store import Store
 from mdcluster.tools import mdcinspect
 from tests.cluster import commands
 from tests.cluster.fence_agent import AGENT

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from mdcluster.tools.commands import _check_run
+from mdcluster.tools.commands import check_run
 from mdcluster.tools.mdcadm import main
 from mdcluster.tools.render import progress
 from tests.cluster.images import superblock
@@ -107,7 +107,7 @@ def test_a_scheduled_check_keeps_to_its_window_and_passes_a_stuck_sync(host):
     host.cluster.until_in_sync("r")
     assert "check is postponed" in host.run("--why r")
 
-    with patch.object(_check_run, "STUCK_AFTER_S", 0):
+    with patch.object(check_run, "STUCK_AFTER_S", 0):
         assert host.scheduled(code=1) == {"r": "failed", "s": "failed"}
     assert "checking" in host.run("-D s")
     host.run("--pause r")
@@ -123,6 +123,6 @@ def test_a_scheduled_check_does_not_replace_a_repair(host):
     host.run("--pause r")
     assert "repair is unfinished" in host.run("--scheduled-check", code=1)
     host.run("--resume r")
-    with patch.object(_check_run, "STUCK_AFTER_S", 0):
+    with patch.object(check_run, "STUCK_AFTER_S", 0):
         assert host.scheduled(code=1) == {"r": "failed"}
     assert "repair is replaced" not in host.run("--history r")

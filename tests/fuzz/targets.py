@@ -18,11 +18,11 @@ from mdcluster.config.keytext import encode_key
 from mdcluster.control import protocol, verbs
 from mdcluster.control.errors import ProtocolError
 from mdcluster.core.messages import MESSAGES
-from mdcluster.md.nbd import protocol as nbd
+from mdcluster.md.embedded.nbd import protocol as nbd
 from mdcluster.mesh import hello
 from mdcluster.metadata import cluster_area, layout, rings, superblock
 from mdcluster.metadata.errors import DeviceLocation, MetadataError
-from mdcluster.runtime import store
+from mdcluster.runtime.journal import store
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import WireError
 from tests.support import nbd_codec

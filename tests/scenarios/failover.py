@@ -2,8 +2,7 @@
 
 from dataclasses import replace
 
-from mdcluster.core.liveness.reservations import standby_members, users_of
-from mdcluster.core.model import _failover as model
+from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import (
     ClearFailures,
     MoveFailover,
@@ -11,8 +10,9 @@ from mdcluster.core.model.changes import (
     SetFailover,
     SetFailoverMode,
 )
-from mdcluster.core.rules._failover import group_of
-from mdcluster.core.rules._failover_guests import guest_states
+from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.guests import guest_states
+from mdcluster.core.writer.reservations import standby_members, users_of
 from tests.scenarios.script import ScenarioError
 from tests.support import guest_host
 

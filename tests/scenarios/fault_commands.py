@@ -18,12 +18,12 @@ from mdcluster.core.events import (
     WritesCounted,
 )
 from mdcluster.core.joint_timing import committed_values
-from mdcluster.core.liveness.reservations import preemption_targets
 from mdcluster.core.model import changes
-from mdcluster.core.model._foreign_writes import ForeignWriteKind
 from mdcluster.core.model.array import SyncLimits
+from mdcluster.core.model.foreign_writes import ForeignWriteKind
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.timing import Timing
+from mdcluster.core.writer.reservations import preemption_targets
 from tests.scenarios.formatting import KINDS
 from tests.scenarios.hosts import Host, incarnation_of
 from tests.scenarios.script import ScenarioError

@@ -13,7 +13,7 @@ from mdcluster.core.model.array import ArrayState, BitmapSlot
 from mdcluster.core.model.changes import Change, DryRunPlan
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CommitVersion, Incarnation
-from mdcluster.core.rules.sync import _scrubs
+from mdcluster.core.rules.sync import scrubs
 
 SECTORS_PER_MIB = 2048
 """One MiB in 512-byte sectors."""
@@ -101,8 +101,8 @@ def entry_state(x: ArrayState | ClusterState) -> list[str]:
     out += ["read-only"] * x.readonly + ["paused"] * (x.paused_since_s > 0)
     if x.lasting_trust:
         out.append(f"member {x.lasting_trust.number} stays trusted")
-    if x.scrub and not _scrubs.running(x):
-        kind, phase = _scrubs.kind_of(x.scrub), x.scrub.phase.name.lower()
+    if x.scrub and not scrubs.running(x):
+        kind, phase = scrubs.kind_of(x.scrub), x.scrub.phase.name.lower()
         out.append(f"{kind} at {x.scrub.position_sectors // 2048}M: {phase}")
     if x.snapshot:
         out.append(f"snapshot on {x.snapshot.device}" + " not ready" * x.is_splitting)

@@ -11,15 +11,15 @@ from typing import Any
 from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
 from mdcluster.core.config import NodeConfig, StoredState
-from mdcluster.core.liveness.reservations import preemption_targets
 from mdcluster.core.messages import Vote
-from mdcluster.core.model._fence_attempts import FenceAttempt, Result
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.model.fence_attempts import FenceAttempt, Result
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.quorum.stable_state import without_released
+from mdcluster.core.writer.reservations import preemption_targets
 from mdcluster.fence.passive import confirm_by_watchdog
 from mdcluster.fence.provider import RESTART_GRACE_MS, Confirmed
 from tests.scenarios import formatting

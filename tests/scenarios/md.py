@@ -9,14 +9,14 @@ from typing import Any
 
 from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
-from mdcluster.core.liveness._write_grace import is_steady
+from mdcluster.core.liveness.write_grace import is_steady
 from mdcluster.core.local.suspensions import ALL_SECTORS
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, Mismatch, SyncKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._copies import survivors, verdicts, views
-from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.copies import survivors, verdicts, views
+from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules.geometry import survives_without, sync_end_sectors
 from mdcluster.core.rules.old_copies import min_current_version
 from tests.scenarios import formatting

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.leader import auto_re_add
-from mdcluster.core.leader.commit.commits import Commits
-from mdcluster.core.leader.commit.rounds import Rounds
-from mdcluster.core.leader.sync.job import SyncJob
-from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.rules.sync import bad_sectors
+from mdcluster.core.writer import auto_re_add
+from mdcluster.core.writer.commit.commits import Commits
+from mdcluster.core.writer.commit.rounds import Rounds
+from mdcluster.core.writer.sync.job import SyncJob
+from mdcluster.core.writer.sync.runner import SyncRunner
 from tests.scenarios.planted import assert_caught
 
 _RESHAPE, _REPAIRED = Rounds.check_reshape, bad_sectors.range_repaired

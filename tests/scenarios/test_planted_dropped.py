@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.leader.commit._dropped_members import DroppedMembers
-from mdcluster.core.leader.commit.evaluation import ProposalEvaluator
+from mdcluster.core.writer.commit.dropped_members import DroppedMembers
+from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
 from tests.scenarios.planted import assert_caught
 
 _judge = ProposalEvaluator._without_trust_in_dropped

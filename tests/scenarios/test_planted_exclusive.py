@@ -24,6 +24,6 @@ BUGS = {
 @pytest.mark.parametrize("scenario", BUGS)
 def test_planted_bug_is_caught(scenario, monkeypatch):
     rule, bug = BUGS[scenario]
-    monkeypatch.setattr(f"mdcluster.core.leader.{rule}", bug)
+    monkeypatch.setattr(f"mdcluster.core.writer.{rule}", bug)
     with pytest.raises(ScenarioError):
         Runner(Path(__file__).with_name(f"{scenario}.txt")).run()

@@ -5,15 +5,15 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.env import Env
-from mdcluster.core.leader._failover import reconciler, storage_watch
-from mdcluster.core.leader._failover.reconciler import FailoverReconciler
-from mdcluster.core.leader.commit._superblock_writes import SuperblockWrites
-from mdcluster.core.local import _services
-from mdcluster.core.local._services import LocalServices
-from mdcluster.core.rules import _failover as rules
-from mdcluster.core.rules import _failover_guests as guests
-from mdcluster.core.rules import _failover_policy as policy
-from mdcluster.core.rules import _migration as migrations
+from mdcluster.core.local import services
+from mdcluster.core.local.services import LocalServices
+from mdcluster.core.rules.failover import groups as rules
+from mdcluster.core.rules.failover import guests
+from mdcluster.core.rules.failover import migration as migrations
+from mdcluster.core.rules.failover import retries as policy
+from mdcluster.core.writer.commit.superblock_writes import SuperblockWrites
+from mdcluster.core.writer.failover import reconciler, storage_watch
+from mdcluster.core.writer.failover.reconciler import FailoverReconciler
 from tests.scenarios.planted import assert_caught
 
 
@@ -50,7 +50,7 @@ BUGS = {
     "a_dropped_array_is_free_at_once": (rules, "holder_of", rules.group_of, "changes"),
     "a_change_ends_unreported": (policy, "after_change", _ended_at_once, "changes"),
     "an_inactive_array_joins": (rules, "revised", lambda group, _: group, "changes"),
-    "a_takeover_starts_every_guest": (_services, "guests_off", lambda _: (), "guests"),
+    "a_takeover_starts_every_guest": (services, "guests_off", lambda _: (), "guests"),
     "a_crash_outlasts_the_owner": (guests, "without_guest_failures", lambda group: group, "guests"),
     "a_stale_status_counts": (guests, "is_current", lambda *_: True, "guests"),
     "a_new_list_drops_the_notes": (rules, "guest_states", lambda _: {}, "guests"),

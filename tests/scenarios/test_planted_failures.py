@@ -4,14 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.leader.commit._unblocking import Unblocking
-from mdcluster.core.leader.commit.dry_run import DryRunner
-from mdcluster.core.leader.commit.evaluation import ProposalEvaluator
-from mdcluster.core.leader.commit.round_planner import RoundPlanner
-from mdcluster.core.leader.sync.runner import SyncRunner
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
+from mdcluster.core.writer.commit.dry_run import DryRunner
+from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
+from mdcluster.core.writer.commit.round_planner import RoundPlanner
+from mdcluster.core.writer.commit.unblocking import Unblocking
+from mdcluster.core.writer.sync.runner import SyncRunner
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 

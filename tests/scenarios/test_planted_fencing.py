@@ -4,13 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.leader.commit import outages
-from mdcluster.core.leader.term import WriterTerm
-from mdcluster.core.liveness import reservations
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local.replica import Replica
+from mdcluster.core.writer import reservations
+from mdcluster.core.writer.commit import outages
+from mdcluster.core.writer.term import WriterTerm
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 

@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.leader import term
-from mdcluster.core.leader.commit import _superblock_writes
-from mdcluster.core.leader.former_writers import FormerWriters
-from mdcluster.core.leader.sync import job
-from mdcluster.core.leader.sync.repair_schedule import RepairScheduler
 from mdcluster.core.local import departures, proposer
 from mdcluster.core.rules.cluster import voters
 from mdcluster.core.rules.sync import bad_sectors
+from mdcluster.core.writer import term
+from mdcluster.core.writer.commit import superblock_writes
+from mdcluster.core.writer.former_writers import FormerWriters
+from mdcluster.core.writer.sync import job
+from mdcluster.core.writer.sync.repair_schedule import RepairScheduler
 from tests.scenarios.planted import assert_caught
 
 _WITHIN, _STEP = bad_sectors.clip_to_array, RepairScheduler.next_step
@@ -31,13 +31,13 @@ BUGS = {
         "member-overwritten",
     ),
     "a failure need not be on disk": (
-        _superblock_writes,
+        superblock_writes,
         "has_unrecorded_failure",
         lambda *_: False,
         "failure-reaches-disk",
     ),
     "a failure is applied while no survivor answers": (
-        _superblock_writes,
+        superblock_writes,
         "must_await_member_path",
         lambda *_: False,
         "failure-reaches-disk",

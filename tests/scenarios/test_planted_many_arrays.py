@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.leader import _pacer, auto_re_add
-from mdcluster.core.leader.commit import _catch_up
-from mdcluster.core.leader.reconciler import Reconciler
-from mdcluster.core.liveness._write_grace import WriteGrace, is_steady
+from mdcluster.core.liveness.write_grace import WriteGrace, is_steady
 from mdcluster.core.local.read_pinning import ReadPinning
 from mdcluster.core.model.array import MemberState
+from mdcluster.core.writer import auto_re_add, pacer
+from mdcluster.core.writer.commit import catch_up
+from mdcluster.core.writer.reconciler import Reconciler
 from tests.scenarios import md
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
@@ -91,7 +91,7 @@ BUGS = {
         "expect holds r0 c",
     ),
     "pacer_keeps_long_work": (
-        *(_pacer, "COUNTS_FOR_MS", FOREVER_MS),
+        *(pacer, "COUNTS_FOR_MS", FOREVER_MS),
         "many-arrays-sync-starts",
         "expect saw StartSync r4",
     ),
@@ -111,7 +111,7 @@ BUGS = {
         "expect writer a",
     ),
     "no_resends_while_the_hash_changes": (
-        *(_catch_up, "_BUSY_PAUSE_MS", FOREVER_MS),
+        *(catch_up, "_BUSY_PAUSE_MS", FOREVER_MS),
         "many-arrays-catch-up",
         "expect not holds r0 c",
     ),

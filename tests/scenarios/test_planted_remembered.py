@@ -2,14 +2,14 @@
 
 import pytest
 
-from mdcluster.core.leader import _failed_fences
-from mdcluster.core.leader._failed_fences import FailedFences
-from mdcluster.core.leader._failover import failed_starts
-from mdcluster.core.leader._failover.failed_starts import FailedStarts
-from mdcluster.core.leader._failover.placement import Placement
-from mdcluster.core.leader._failover.storage_watch import StorageWatch
-from mdcluster.core.rules import _failover_policy as policy
-from mdcluster.core.rules import _remembered
+from mdcluster.core.rules.failover import remembered
+from mdcluster.core.rules.failover import retries as policy
+from mdcluster.core.writer import failed_fences
+from mdcluster.core.writer.failed_fences import FailedFences
+from mdcluster.core.writer.failover import failed_starts
+from mdcluster.core.writer.failover.failed_starts import FailedStarts
+from mdcluster.core.writer.failover.placement import Placement
+from mdcluster.core.writer.failover.storage_watch import StorageWatch
 from tests.scenarios.planted import assert_caught
 
 
@@ -19,16 +19,16 @@ def unchanged(_self, group, *_):
 
 BUGS = {
     "failed_start_is_forgotten": (FailedStarts, "after_failure", unchanged, "starts"),
-    "success_clears_nothing": (_remembered, "without_failed_start", lambda x, _: x, "starts"),
+    "success_clears_nothing": (remembered, "without_failed_start", lambda x, _: x, "starts"),
     "early_failure_is_a_start": (failed_starts, "_PROBATION", 0, "starts"),
     "late_failure_is_remembered": (failed_starts, "_PROBATION", 999, "starts"),
-    "nothing_clears_a_node": (_remembered, "without_node", lambda x, _: x, "starts"),
+    "nothing_clears_a_node": (remembered, "without_node", lambda x, _: x, "starts"),
     "refusal_is_forgotten": (FailedStarts, "after_placement", unchanged, "activations"),
     "outage_blames_the_target": (Placement, "refused", (), "activations"),
     "outage_blames_the_owner": (StorageWatch, "poll", lambda *_: None, "outages"),
     "level_8_remembers": (policy, "at_level", lambda group, _: group, "level-8"),
     "failed_fence_is_forgotten": (FailedFences, "on_result", lambda *_: None, "fences"),
-    "first_attempt_counts": (_failed_fences, "FAILURES_TO_RECORD", 1, "fences"),
+    "first_attempt_counts": (failed_fences, "FAILURES_TO_RECORD", 1, "fences"),
     "partition_blames_the_agent": (FailedFences, "_was_partitioned", lambda *_: False, "cut-off"),
     "site_loss_blames_the_agent": (FailedFences, "_is_site_gone", lambda *_: False, "site-loss"),
 }

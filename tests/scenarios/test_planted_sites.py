@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.env import Env
-from mdcluster.core.leader.commit.round_planner import RoundPlanner
-from mdcluster.core.leader.deferred_fences import DeferredFences
-from mdcluster.core.leader.sync.job import SyncJob
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.writer.commit.round_planner import RoundPlanner
+from mdcluster.core.writer.deferred_fences import DeferredFences
+from mdcluster.core.writer.sync.job import SyncJob
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 

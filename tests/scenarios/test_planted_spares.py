@@ -2,8 +2,8 @@
 
 import pytest
 
-from mdcluster.core.leader import auto_re_add, reconciler
-from mdcluster.core.rules._copies import returns
+from mdcluster.core.rules.copies import returns
+from mdcluster.core.writer import auto_re_add, reconciler
 from tests.scenarios.planted import assert_caught
 
 BUGS = {

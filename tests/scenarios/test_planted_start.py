@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.leader.commit._queues import Queues
-from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.rules import arrays
+from mdcluster.core.writer.commit.commits import Commits
+from mdcluster.core.writer.commit.queues import Queues
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -16,7 +16,7 @@ from tests.scenarios.script import ScenarioError
     ("rule", "nothing"), [("_omitted_members", {}), ("RoundPlanner._failures_for_outdated", ())]
 )
 def test_planted_bug_is_caught(rule, nothing, monkeypatch):
-    monkeypatch.setattr(f"mdcluster.core.leader.commit.round_planner.{rule}", lambda *_: nothing)
+    monkeypatch.setattr(f"mdcluster.core.writer.commit.round_planner.{rule}", lambda *_: nothing)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("start-unlisted.txt")).run()
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.leader.sync.runner import SyncRunner
-from mdcluster.core.leader.sync.suspend_coordinator import SuspendCoordinator
+from mdcluster.core.writer.sync.runner import SyncRunner
+from mdcluster.core.writer.sync.suspend_coordinator import SuspendCoordinator
 from tests.scenarios.planted import assert_caught
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError

@@ -2,34 +2,34 @@
 
 import pytest
 
-from mdcluster.core.leader.commit import _superblock_pacer
-from mdcluster.core.leader.reconciler import Reconciler
-from mdcluster.core.leader.sync import runner
-from mdcluster.core.leader.sync.job import SyncJob
-from mdcluster.core.local import _refresh_requests
-from mdcluster.core.rules.sync import _scrubs, _trust, mismatches
+from mdcluster.core.local import refresh_requests
+from mdcluster.core.rules.sync import mismatches, scrubs, trust
+from mdcluster.core.writer.commit import superblock_pacer
+from mdcluster.core.writer.reconciler import Reconciler
+from mdcluster.core.writer.sync import runner
+from mdcluster.core.writer.sync.job import SyncJob
 from tests.scenarios.planted import assert_caught
 
 _CONTENDER = SyncJob.contender.fget
 
 BUGS = {
     "a new writer copies all again": (runner, "resume_point", lambda *_: 0, "takeover-in-recovery"),
-    "a repair trusts a recovered member": (_scrubs, "_hazard", lambda *_: None, "repair-continues"),
+    "a repair trusts a recovered member": (scrubs, "_hazard", lambda *_: None, "repair-continues"),
     "trust ends with a replacement": (
-        _scrubs,
+        scrubs,
         "successor_number",
         lambda number, *_: number,
         "trust-follows-replacement",
     ),
     "trust ends before a crash is repaired": (
-        _scrubs,
+        scrubs,
         "copies_from_first",
         lambda _: True,
         "repair-continues-after-crash",
     ),
-    "a check ends trust": (_trust, "_are_copies_equal", lambda *_: True, "trust-outlasts-repair"),
+    "a check ends trust": (trust, "_are_copies_equal", lambda *_: True, "trust-outlasts-repair"),
     "a cancellation moves reads before a crash is repaired": (
-        _trust,
+        trust,
         "_may_have_torn_writes",
         lambda _: False,
         "trust-outlasts-repair",
@@ -41,27 +41,27 @@ BUGS = {
         "votes-outlast-repair",
     ),
     "a majority survives a resync": (
-        _scrubs,
+        scrubs,
         "_hazard",
         lambda *_: None,
         "resync-overrules-majority",
     ),
     "a stuck sync keeps the writer role": (SyncJob, "keeps_failing", False, "stuck-sync-yields"),
-    "a resumed repair blocks": (_scrubs, "gives_way", lambda _: False, "resumed-repair-gives-way"),
+    "a resumed repair blocks": (scrubs, "gives_way", lambda _: False, "resumed-repair-gives-way"),
     "the role hurries back": (Reconciler, "_stuck_mark", lambda *_: None, "stuck-sync-yields"),
     "a command waits for its array's turn": (
-        _superblock_pacer,
+        superblock_pacer,
         "_is_urgent",
         lambda _: False,
         "many-arrays-takeover",
     ),
     "hung writes keep their turn": (
-        _superblock_pacer,
+        superblock_pacer,
         "SLOW_WRITE_MS",
         60_000,
         "many-arrays-takeover",
     ),
-    "written arrays are not refreshed": (_refresh_requests, "PENDING_MAX", 0, "refresh-on-request"),
+    "written arrays are not refreshed": (refresh_requests, "PENDING_MAX", 0, "refresh-on-request"),
     "a sync that timed out loses its turn while it awaits the total speed": (
         SyncJob,
         "contender",

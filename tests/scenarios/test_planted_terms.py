@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from mdcluster.core.effects import ClientReply
-from mdcluster.core.leader.commit import _queues
+from mdcluster.core.writer.commit import queues
 from tests.scenarios.planted import assert_caught
 from tests.scenarios.runner import Runner
 
@@ -21,5 +21,5 @@ def test_a_refusal_that_waits_for_the_journal_is_caught(monkeypatch):
 
 
 def test_a_join_epoch_that_recurs_in_the_next_term_is_caught(monkeypatch):
-    bug = _queues, "numbered_in_term", lambda state, *_: state, "departure-of-a-lost-join"
+    bug = queues, "numbered_in_term", lambda state, *_: state, "departure-of-a-lost-join"
     assert_caught(monkeypatch, bug)

@@ -4,17 +4,17 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.leader.term import WriterTerm
-from mdcluster.core.liveness._write_grace import WriteGrace
 from mdcluster.core.liveness.failure_detector import FailureDetector
-from mdcluster.core.local._services import LocalServices
-from mdcluster.core.model._feature_table import Feature
-from mdcluster.core.quorum import _tie_break
-from mdcluster.core.quorum._storage_survey import StorageSurvey
-from mdcluster.core.quorum._tie_break import TieBreak
+from mdcluster.core.liveness.write_grace import WriteGrace
+from mdcluster.core.local.services import LocalServices
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.quorum.witness import WitnessVoter
-from mdcluster.core.rules import _fitness
+from mdcluster.core.rules.failover import fitness
+from mdcluster.core.ties import tie_break
+from mdcluster.core.ties.storage_survey import StorageSurvey
+from mdcluster.core.ties.tie_break import TieBreak
+from mdcluster.core.ties.witness import WitnessVoter
+from mdcluster.core.writer.term import WriterTerm
 from tests.scenarios.planted import assert_caught
 
 _judge, _note_records = TieBreak.judge, WitnessVoter._note_records
@@ -41,8 +41,8 @@ def always(*_):
 BUGS = {
     "old_bid_counts": (WitnessVoter, "_note_records", _all_records_seem_new, "tie-dead-bidder"),
     "decision_does_not_last": (TieBreak, "_is_undecided", always, "tie-carrier"),
-    "lasting_lack_of_carrier_is_ignored": (_tie_break, "CARRIER_PATIENCE_MS", 10**9, "tie-carrier"),
-    "sites_are_ignored": (_tie_break, "site_ranks", lambda *_: {}, "tie-sites"),
+    "lasting_lack_of_carrier_is_ignored": (tie_break, "CARRIER_PATIENCE_MS", 10**9, "tie-carrier"),
+    "sites_are_ignored": (tie_break, "site_ranks", lambda *_: {}, "tie-sites"),
     "yields_to_fenced_node": (FailureDetector, "may_have_been_hit", lambda *_: False, "tie-equal"),
     "yields_once_fence_is_due": (
         FailureDetector,
@@ -93,8 +93,8 @@ BUGS = {
     ),
     "storage_is_ignored": (StorageSurvey, "on_probed", _always_answers, "tie-storage"),
     "hung_probes_count_as_answers": (StorageSurvey, "lost", frozenset(), "tie-storage-hangs"),
-    "stranded_node_bids_at_level_8": (_tie_break, "may_bid", always, "tie-storage-level-8"),
-    "drained_node_counts_as_fit": (_fitness, "is_candidate", always, "tie-unfit"),
+    "stranded_node_bids_at_level_8": (tie_break, "may_bid", always, "tie-storage-level-8"),
+    "drained_node_counts_as_fit": (fitness, "is_candidate", always, "tie-unfit"),
     "checks_are_ignored": (LocalServices, "on_checked", lambda *_: None, "tie-unfit"),
     "the_writers_partners_count_as_fit": (
         LocalServices,
@@ -103,12 +103,12 @@ BUGS = {
         "tie-four-nodes",
     ),
     "an_owner_without_a_journal_never_bids": (
-        _tie_break,
+        tie_break,
         "may_try_to_win",
         lambda _, __, x: x.can_store,
         "tie-journal-trial",
     ),
-    "useless_writer_yields_only_once": (_tie_break, "USELESS_YIELDS_MAX", 1, "tie-yields-again"),
+    "useless_writer_yields_only_once": (tie_break, "USELESS_YIELDS_MAX", 1, "tie-yields-again"),
     "rivals_keep_their_leases": (
         WitnessVoter,
         "_is_lease_useless",

@@ -4,7 +4,7 @@ import pytest
 
 from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.model.ids import ZERO_VERSION
-from mdcluster.core.rules._copies import survivors, twins, views
+from mdcluster.core.rules.copies import survivors, twins, views
 from tests.scenarios.planted import assert_caught
 
 BUGS = [

@@ -2,14 +2,14 @@
 
 import pytest
 
-from mdcluster.core import _watchdog_wait
+from mdcluster.core import watchdog_wait
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.quorum.election import Election
 from tests.scenarios.planted import assert_caught
 
 
 def _ignores_the_levels_rise(self, incarnation, restart_ms):
-    return _watchdog_wait.spared_ms(self._env.timing, self._stable_state.cluster.level)
+    return watchdog_wait.spared_ms(self._env.timing, self._stable_state.cluster.level)
 
 
 def nothing(*_):

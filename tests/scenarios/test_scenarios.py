@@ -52,7 +52,7 @@ def test_periodic_refreshes_do_not_evict_recent_proposal_ids(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If refreshes evicted proposal IDs from the record, a late retry would run a second time."""
-    monkeypatch.setattr("mdcluster.core.leader.commit._queues.RECENT_PROPOSALS_MAX", 4)
+    monkeypatch.setattr("mdcluster.core.writer.commit.queues.RECENT_PROPOSALS_MAX", 4)
     path = tmp_path / "late.txt"
     path.write_text(
         "cluster a b c\narray r0 d1 d2 clean\n"
@@ -67,7 +67,7 @@ def test_periodic_refreshes_leave_room_for_commits_while_a_node_is_silent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If refreshes used up the limit of open commits, no member failure could be committed."""
-    monkeypatch.setattr("mdcluster.core.leader.commit._queues.UNAPPLIED_COMMITS_MAX", 4)
+    monkeypatch.setattr("mdcluster.core.writer.commit.queues.UNAPPLIED_COMMITS_MAX", 4)
     path = tmp_path / "silent.txt"
     path.write_text(
         "cluster a b c\narray r0 d1 d2 clean\nkill c\nadvance 310000\n"

@@ -9,7 +9,7 @@ from mdcluster.core.events import (
     WitnessAccessed,
     WitnessConfigured,
 )
-from mdcluster.core.model._checks import Checks
+from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.cluster import Witness
 
 

@@ -3,7 +3,6 @@
 from copy import deepcopy
 from dataclasses import replace
 
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.changes import (
     BumpEventCount,
@@ -13,8 +12,9 @@ from mdcluster.core.model.changes import (
     StartArray,
     StopArray,
 )
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ZERO_VERSION
-from mdcluster.core.rules._copies import views
+from mdcluster.core.rules.copies import views
 from mdcluster.core.rules.geometry import survives_without
 from tests.sim.bad_sectors import without_losses
 from tests.sim.disks import EVERY_HOST

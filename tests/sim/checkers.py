@@ -33,8 +33,8 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.rules._copies import reads
-from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.copies import reads
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.forks import is_forked
 from tests.sim import exclusive, readding
 from tests.sim.bad_sectors import BadSectorModel

@@ -8,9 +8,7 @@ from functools import partial
 from random import Random
 
 from mdcluster.core.effects import AllowServices
-from mdcluster.core.model import _failover as model
-from mdcluster.core.model._failover import Mode, Readiness, Stage
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import (
     ClearFailures,
     MoveFailover,
@@ -22,9 +20,11 @@ from mdcluster.core.model.changes import (
     StartArray,
     StopArray,
 )
+from mdcluster.core.model.failover import Mode, Readiness, Stage
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY
-from mdcluster.core.rules import _failover as rules
-from mdcluster.core.rules import _migration as migrations
+from mdcluster.core.rules.failover import groups as rules
+from mdcluster.core.rules.failover import migration as migrations
 from tests.sim import held_levels, site_worlds, ties
 from tests.sim.faults import SECOND_US
 from tests.sim.reservations import WRITE_SETTLE_US

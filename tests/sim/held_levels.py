@@ -16,8 +16,8 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from mdcluster.core.messages import Message
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL, required_level
 from mdcluster.runtime.loop import WIRE_CLASSES
 from mdcluster.wire.codec import Codec

@@ -4,7 +4,7 @@ from contextlib import contextmanager, nullcontext
 from unittest.mock import patch
 
 from mdcluster.core.events import SlotRead
-from mdcluster.core.leader.commit import _superblock_pacer
+from mdcluster.core.writer.commit import superblock_pacer
 from tests.sim.workload import Workload
 
 TURN_US = 5_000_000
@@ -31,7 +31,7 @@ def as_large():
             write(workload, host, array)
 
     with (
-        patch.multiple(_superblock_pacer, UNPACED_ARRAYS_MAX=0, WRITES_MAX=1),
+        patch.multiple(superblock_pacer, UNPACED_ARRAYS_MAX=0, WRITES_MAX=1),
         patch.object(Workload, "_write", write_in_turn),
     ):
         yield

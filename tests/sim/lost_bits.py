@@ -4,9 +4,9 @@ A host crash loses the bits of all recently written chunks, which is worse than 
 copies may then differ until a repair has covered them, but no acknowledged write may be missing.
 """
 
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import FailMember, ReAddMember
+from mdcluster.core.model.feature_table import Feature
 from tests.sim.disks import BLOCKS
 from tests.sim.layout import layout_of
 

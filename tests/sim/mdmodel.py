@@ -19,12 +19,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from mdcluster.core.events import MemberFailed
-from mdcluster.core.liveness._write_grace import is_steady
+from mdcluster.core.liveness.write_grace import is_steady
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules._copies import reads
-from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.copies import reads
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.geometry import survives_without
 from tests.sim.disks import BLOCK_SECTORS, Disk, first_dirty_block, mask_of, whole_chunks
 from tests.sim.layout import layout_of

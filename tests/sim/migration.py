@@ -4,11 +4,11 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
-from mdcluster.core.model import _failover as model
-from mdcluster.core.model._failover import GuestState, Phase
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import MoveFailover, SetDrained, SetFailover
-from mdcluster.core.rules._failover_guests import guests_off
+from mdcluster.core.model.failover import GuestState, Phase
+from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.rules.failover.guests import guests_off
 from tests.sim.failover import COMMANDS, FAULTS, HINDRANCES, Failovers
 from tests.sim.faults import SECOND_US
 from tests.sim.swarm import random_config

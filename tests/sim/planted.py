@@ -15,22 +15,6 @@ from typing import Any
 from mdcluster.core.effects import CloseWriteGate, ResumeWrites, ShutdownComplete, ZeroSlot
 from mdcluster.core.events import Fenced, MemberStatesSampled, RangeSuspended, SyncReached
 from mdcluster.core.joint_timing import JointTiming
-from mdcluster.core.leader import reconciler, term
-from mdcluster.core.leader.commit import _replies, evaluation, outages
-from mdcluster.core.leader.commit.apply_progress import ApplyProgress
-from mdcluster.core.leader.commit.commits import Commits
-from mdcluster.core.leader.commit.evaluation import ProposalEvaluator
-from mdcluster.core.leader.commit.outages import SuperblockOutages
-from mdcluster.core.leader.commit.pipeline import Pipeline, Stage, UnappliedCommit
-from mdcluster.core.leader.commit.round_planner import RoundPlanner
-from mdcluster.core.leader.joins import Joins
-from mdcluster.core.leader.reconciler import Reconciler
-from mdcluster.core.leader.sync import bitmap_plan, job, runner
-from mdcluster.core.leader.sync._stages import Cursor
-from mdcluster.core.leader.sync.bitmap_plan import BitmapPlan
-from mdcluster.core.leader.sync.job import SyncJob
-from mdcluster.core.leader.sync.runner import SyncRunner
-from mdcluster.core.leader.sync.suspend_coordinator import SuspendCoordinator
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import SHUTDOWN_TIMER, Departures
@@ -39,7 +23,6 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.messages import PeerProgress, Replicate, ReplicateAck
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, MemberState, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import (
     CompleteResize,
@@ -49,15 +32,32 @@ from mdcluster.core.model.changes import (
     ForgetArray,
 )
 from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.rules import arrays, bitmaps, snapshots
-from mdcluster.core.rules._copies import reads, views
-from mdcluster.core.rules.cluster._votes import is_quorum
+from mdcluster.core.rules.cluster.votes import is_quorum
+from mdcluster.core.rules.copies import reads, views
 from mdcluster.core.rules.geometry import needs_sync
-from mdcluster.core.rules.sync import _scrubs, crash_repair, mismatches
+from mdcluster.core.rules.sync import crash_repair, mismatches, scrubs
 from mdcluster.core.timing import Timing
+from mdcluster.core.writer import reconciler, term
+from mdcluster.core.writer.commit import evaluation, outages, replies
+from mdcluster.core.writer.commit.apply_progress import ApplyProgress
+from mdcluster.core.writer.commit.commits import Commits
+from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
+from mdcluster.core.writer.commit.outages import SuperblockOutages
+from mdcluster.core.writer.commit.pipeline import Pipeline, Stage, UnappliedCommit
+from mdcluster.core.writer.commit.round_planner import RoundPlanner
+from mdcluster.core.writer.joins import Joins
+from mdcluster.core.writer.reconciler import Reconciler
+from mdcluster.core.writer.sync import bitmap_plan, job, runner
+from mdcluster.core.writer.sync.bitmap_plan import BitmapPlan
+from mdcluster.core.writer.sync.job import SyncJob
+from mdcluster.core.writer.sync.runner import SyncRunner
+from mdcluster.core.writer.sync.stages import Cursor
+from mdcluster.core.writer.sync.suspend_coordinator import SuspendCoordinator
 from tests.sim import (
     array_scenes,
     assembling,
@@ -124,7 +124,7 @@ _begin_transfer = Election.begin_transfer
 _complete_transfer = Election.complete_transfer
 _on_range_suspended = Suspensions.on_range_suspended
 _announce_ahead = SyncJob._slide_suspended_range
-_next_request = _scrubs._next_request
+_next_request = scrubs._next_request
 _next_window = SyncJob._next_window
 _set_bits = SyncJob._prepare_bitmap
 _step_problem = job._why_window_failed
@@ -904,7 +904,7 @@ PLANTED: dict[str, PlantedBug] = {
         "has not listed",
     ),
     "interruption_drops_a_check": PlantedBug(
-        ((_scrubs, "_next_request", lambda old, new, x: new.sync and _next_request(old, new, x)),),
+        ((scrubs, "_next_request", lambda old, new, x: new.sync and _next_request(old, new, x)),),
         scenes.config_factory(requested_work.pauses_in_a_check),
         "requested work has ended without",
     ),
@@ -954,7 +954,7 @@ PLANTED: dict[str, PlantedBug] = {
         "(3)",
     ),
     "refused_and_done_by_a_retry": PlantedBug(
-        ((_replies, "REFUSALS_KEPT_MAX", 0),),
+        ((replies, "REFUSALS_KEPT_MAX", 0),),
         scenes.config_factory(scenes.refused_too_early, disks=3),
         "(3)",
     ),

@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 
-from mdcluster.core.model._syncs import ScrubPhase
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncKind
 from mdcluster.core.model.changes import (
     AdoptArray,
@@ -12,6 +11,7 @@ from mdcluster.core.model.changes import (
     SetCheckWindow,
     SetPaused,
 )
+from mdcluster.core.model.syncs import ScrubPhase
 from tests.sim.layout import size_blocks
 
 

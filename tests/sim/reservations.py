@@ -11,13 +11,13 @@ from functools import cache, partial
 
 from mdcluster.core.effects import NEVER
 from mdcluster.core.events import Fenced, FenceStarted
-from mdcluster.core.liveness.reservations import preemption_targets
+from mdcluster.core.writer.reservations import preemption_targets
 from mdcluster.fence.chain import FenceChain
-from mdcluster.fence.pr_commands import ReservationError
 from mdcluster.fence.provider import FenceObserver
-from mdcluster.fence.reservation import ReservationFence
+from mdcluster.fence.reservations.commands import ReservationError
+from mdcluster.fence.reservations.provider import ReservationFence
 from mdcluster.members.errors import MembersError
-from mdcluster.workers import IoTimeoutError
+from mdcluster.scheduling.workers import IoTimeoutError
 
 WRITE_SETTLE_US = 5_000_000
 HANG_MAX_US = 1_000_000

@@ -18,7 +18,6 @@ from mdcluster.core.events import (
     RestartRequested,
     ShutdownRequested,
 )
-from mdcluster.core.leader.commit.rounds import RoundKind
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.changes import (
     BeginSync,
@@ -36,6 +35,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.node import Node
+from mdcluster.core.writer.commit.rounds import RoundKind
 from tests.sim.disks import EVERY_HOST, SIZE_SECTORS, Disk
 from tests.sim.faults import SECOND_US
 from tests.sim.hosts import Host

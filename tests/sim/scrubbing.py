@@ -3,9 +3,9 @@
 A damaged copy keeps its number, so that only checks and repairs see the damage.
 """
 
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, Mismatch, SyncKind
 from mdcluster.core.model.changes import BeginSync, TransferWriter
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.md.salvage import choose_copy
 from tests.sim.bad_sectors import UnreadableValue
 from tests.sim.disks import BLOCK_SECTORS

@@ -105,7 +105,7 @@ class SnapshotCheck:
         if new.ready:
             disk = world.disk_of(new.device)
             data = self._frozen[array] = list(disk.data)
-            # Skip an old copy, which `mdcluster.runtime.effects.snapshots` refuses to assemble.
+            # Skip an old copy, which `mdcluster.handlers.snapshots` refuses to assemble.
             if disk.newest_version >= state.member(new.device).version_at_failure:
                 self._check_point_in_time(state, data[: state.size_sectors // BLOCK_SECTORS])
 

@@ -8,8 +8,8 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from mdcluster.core.events import ClusteripsChanged, NodeSpec
-from mdcluster.core.model._feature_table import Feature
-from mdcluster.core.model._syncs import ScrubPhase
+from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.model.syncs import ScrubPhase
 from mdcluster.core.rules.sync.unowned import is_sync_due
 from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing
 from tests.sim import large_clusters, retiming

@@ -1,9 +1,9 @@
 """Changes of the sync budget, arrays that share a disk, and the check that syncs keep to both."""
 
 from mdcluster.core.effects import LimitSync
-from mdcluster.core.leader.sync.phases import SyncPhase
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.changes import BeginSync, SetSyncBudget, TransferWriter
+from mdcluster.core.writer.sync.phases import SyncPhase
 
 
 class AllOnOneDisk(dict):

@@ -2,9 +2,9 @@
 
 import pytest
 
-from mdcluster.core.leader.upgrade_reconciler import UpgradeReconciler
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.upgrade import Upgrade
+from mdcluster.core.writer.upgrade_reconciler import UpgradeReconciler
 from tests.sim import held_levels
 from tests.sim.catching import assert_caught
 from tests.sim.held_levels import Hold

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from mdcluster.core.leader.commit._blank_slots import BlankSlots
+from mdcluster.core.writer.commit.blank_slots import BlankSlots
 from tests.sim import large_clusters, scenes
 from tests.sim.cores import node_core
 from tests.sim.swarm import run_seed

@@ -2,8 +2,8 @@
 
 import pytest
 
-from mdcluster.core.leader._pacer import SYNCS_MAX, Pacer
-from mdcluster.core.liveness._write_grace import WriteGrace
+from mdcluster.core.liveness.write_grace import WriteGrace
+from mdcluster.core.writer.pacer import SYNCS_MAX, Pacer
 from tests.sim.many_arrays import ManyArrays
 
 FEW, MANY = 4, 32

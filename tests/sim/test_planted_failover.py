@@ -5,13 +5,13 @@ from functools import partial
 
 import pytest
 
-from mdcluster.core.leader._failover.failed_starts import FailedStarts
-from mdcluster.core.leader._failover.reconciler import FailoverReconciler
-from mdcluster.core.local import _services
-from mdcluster.core.model._failover import Duty
-from mdcluster.core.rules import _failover as rules
-from mdcluster.core.rules import _failover_policy as policy
-from mdcluster.core.rules import _migration as migrations
+from mdcluster.core.local import services
+from mdcluster.core.model.failover import Duty
+from mdcluster.core.rules.failover import groups as rules
+from mdcluster.core.rules.failover import migration as migrations
+from mdcluster.core.rules.failover import retries as policy
+from mdcluster.core.writer.failover.failed_starts import FailedStarts
+from mdcluster.core.writer.failover.reconciler import FailoverReconciler
 from tests.sim import failover, migration, ties
 from tests.sim.catching import assert_caught
 from tests.sim.planted import PlantedBug
@@ -61,7 +61,7 @@ PLANTED_FAILOVER = {
         "a stale copy",
     ),
     "a_migration_starts_a_guest_that_is_off": PlantedBug(
-        ((_services, "guests_off", lambda _: ()),), with_guests("switch_guest"), "which is off"
+        ((services, "guests_off", lambda _: ()),), with_guests("switch_guest"), "which is off"
     ),
     "fault_moves_nothing": PlantedBug(
         ((policy, "moves_for_fault", lambda *_: False),),

@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from mdcluster.core.rules._forecast import copies, quorum, successor
-from mdcluster.core.rules._forecast.cables import VARIANTS
-from mdcluster.core.rules._forecast.fences import FenceResult, Fences
+from mdcluster.core.rules.forecast import copies, quorum, successor
+from mdcluster.core.rules.forecast.cables import VARIANTS
+from mdcluster.core.rules.forecast.fences import FenceResult, Fences
 from tests.sim.catching import HINTS
 from tests.sim.forecasts.judging import (
     MINIMUM_COUNTS,

@@ -2,10 +2,10 @@
 
 import pytest
 
-from mdcluster.core.leader.commit.commits import Commits
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.model.changes import FailMember
+from mdcluster.core.writer.commit.commits import Commits
 from tests.sim import scenes
 from tests.sim.catching import assert_caught
 from tests.sim.planted import PlantedBug

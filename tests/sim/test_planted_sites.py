@@ -5,13 +5,13 @@ from functools import partial
 
 import pytest
 
-from mdcluster.core.leader.commit.pipeline import Pipeline
-from mdcluster.core.leader.commit.site_tie_break import SiteTieBreaker
-from mdcluster.core.leader.deferred_fences import DeferredFences
 from mdcluster.core.model.changes import FailMember, ReAddMember
-from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules import re_add
-from mdcluster.fence.reservation import Preemption, ReservationFence
+from mdcluster.core.ties.witness import WitnessVoter
+from mdcluster.core.writer.commit.pipeline import Pipeline
+from mdcluster.core.writer.commit.site_tie_break import SiteTieBreaker
+from mdcluster.core.writer.deferred_fences import DeferredFences
+from mdcluster.fence.reservations.provider import Preemption, ReservationFence
 from tests.sim import lost_bits, scenes
 from tests.sim.cores import node_core
 from tests.sim.network import NetworkQuality

@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from mdcluster.core.quorum._storage_survey import StorageSurvey
-from mdcluster.core.quorum._tie_break import TieBreak
+from mdcluster.core.ties.storage_survey import StorageSurvey
+from mdcluster.core.ties.tie_break import TieBreak
 from tests.sim import ties
 from tests.sim.catching import assert_caught
 from tests.sim.failover import Failovers

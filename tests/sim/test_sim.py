@@ -6,9 +6,9 @@ import os
 
 import pytest
 
-from mdcluster.core.leader.commit import _superblock_pacer
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.rules.policy import POLICIES
+from mdcluster.core.writer.commit import superblock_pacer
 from mdcluster.runtime.loop import CODEC
 from mdcluster.wire.codec import Codec
 from tests.sim.catching import assert_caught
@@ -28,8 +28,8 @@ def test_planted_bug_is_caught(name: str) -> None:
 @pytest.mark.parametrize("seed", range(1, 9))
 def test_paced_superblock_writes_break_no_invariant(seed, monkeypatch):
     """Simulated clusters have too few arrays to be paced, so this lowers the limits."""
-    monkeypatch.setattr(_superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
-    monkeypatch.setattr(_superblock_pacer, "WRITES_MAX", 1)
+    monkeypatch.setattr(superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
+    monkeypatch.setattr(superblock_pacer, "WRITES_MAX", 1)
     assert run_seed(seed, node_core)[1] == ""
 
 

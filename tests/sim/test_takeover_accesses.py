@@ -2,8 +2,8 @@
 
 import pytest
 
-from mdcluster.core.rules._forecast.accesses import ACCESSES, TRIALS, Access, Trial
-from mdcluster.core.rules._forecast.outcomes import LossKind
+from mdcluster.core.rules.forecast.accesses import ACCESSES, TRIALS, Access, Trial
+from mdcluster.core.rules.forecast.outcomes import LossKind
 from tests.sim.catching import HINTS
 from tests.sim.forecasts.defects import BREAKERS
 from tests.sim.forecasts.judging import WRONG_SURVIVAL, score

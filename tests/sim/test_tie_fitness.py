@@ -7,8 +7,8 @@ from typing import NamedTuple
 import pytest
 
 from mdcluster.core.events import CarrierChanged, NodeSpec
-from mdcluster.core.model._failover import Readiness
 from mdcluster.core.model.changes import SetDrained
+from mdcluster.core.model.failover import Readiness
 from tests.sim.faults import SECOND_US
 from tests.sim.forecasts.cluster import Cluster
 from tests.sim.forecasts.setups import (

@@ -12,17 +12,17 @@ from mdcluster.core.events import (
     PersistRecovered,
     WitnessAccessed,
 )
-from mdcluster.core.leader import voter_reconciler
-from mdcluster.core.leader.commit._replication import Replication
 from mdcluster.core.model.changes import FailMember
-from mdcluster.core.quorum import reconfigure
-from mdcluster.core.quorum.reconfigure import WitnessSetup
-from mdcluster.core.quorum.waiver import DeadPeerWaiver
-from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules.cluster import voters
-from mdcluster.core.rules.cluster._votes import is_quorum
+from mdcluster.core.rules.cluster.votes import is_quorum
 from mdcluster.core.rules.cluster.witness_votes import next_step
+from mdcluster.core.ties import witness_setup
+from mdcluster.core.ties.waiver import DeadPeerWaiver
+from mdcluster.core.ties.witness import WitnessVoter
+from mdcluster.core.ties.witness_setup import WitnessSetup
 from mdcluster.core.timing import Timing
+from mdcluster.core.writer import voter_reconciler
+from mdcluster.core.writer.commit.replication import Replication
 from tests.sim.cores import node_core
 from tests.sim.faults import SECOND_US
 from tests.sim.network import NetworkQuality
@@ -407,7 +407,7 @@ BUGS = {
         "(1)",
     ),
     "gains_two_votes_at_once": PlantedBug(
-        ((reconfigure, "next_step", _two_steps), (voters, "is_single_step", lambda *_: True)),
+        ((witness_setup, "next_step", _two_steps), (voters, "is_single_step", lambda *_: True)),
         config_factory(cut_while_witness_gains_votes, hosts=3),
         "(1)",
     ),

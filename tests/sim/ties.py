@@ -9,8 +9,8 @@ from functools import partial
 from typing import NamedTuple
 
 from mdcluster.core.events import CarrierChanged
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.changes import SetDrained, TransferWriter
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.timing import Timing
 from tests.sim.faults import SECOND_US
 from tests.sim.network import NetworkQuality

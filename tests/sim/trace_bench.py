@@ -2,7 +2,7 @@
 
 There is one host and no core. Each driver call of a script becomes an effect, and simulated time
 then runs until the model is idle. The model represents md below the driver, so this adapter adds
-the refusals that `mdcluster/md/driver.py` requires. A simulated block stores the byte value that
+the refusals that `mdcluster/md/results.py` requires. A simulated block stores the byte value that
 the script has filled it with.
 """
 
@@ -15,8 +15,8 @@ from mdcluster.core import effects, events
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, SyncKind
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
-from mdcluster.md._interface import Driver
-from mdcluster.md.driver import ArrayBusyError, ArrayStatus, DriverError, MemberStatus, SyncStep
+from mdcluster.md.driver import Driver
+from mdcluster.md.results import ArrayBusyError, ArrayStatus, DriverError, MemberStatus, SyncStep
 from mdcluster.write_gate import WriteGateClosedError
 from tests.sim.bad_sectors import BadSectorModel
 from tests.sim.checkers import Checkers

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from mdcluster.core._watchdog_wait import FEED_SLACK_MS
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.upgrade import offered_level
+from mdcluster.core.watchdog_wait import FEED_SLACK_MS
 
 TIMER_LEVEL = Feature.TIMED_WATCHDOG_FEEDS.level
 """This is read once, so that a bug which is planted in the table does not change the model."""

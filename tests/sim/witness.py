@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from mdcluster.core.events import PeerWaived, WitnessAccessed, WitnessConfigured
 from mdcluster.core.model.cluster import Witness
-from mdcluster.core.quorum.waiver import sole_peer
 from mdcluster.core.rules.cluster.witness_votes import next_step
+from mdcluster.core.ties.waiver import sole_peer
 
 
 class WitnessStorage:

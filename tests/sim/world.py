@@ -27,8 +27,8 @@ from mdcluster.core.effects import (
     ZeroSlot,
 )
 from mdcluster.core.events import Event, NodeSpec, PeerUp
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL
 from mdcluster.core.model.ids import CLUSTER_KEY, DeviceId, Incarnation
 from mdcluster.core.timing import Timing

@@ -18,9 +18,9 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.core.events import ChangeRequested
 from mdcluster.daemon.live_config import DaemonConfig
-from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.daemon.service import Service
-from mdcluster.md.kernel.driver import KernelDriver
+from mdcluster.host.sdnotify import SystemdNotifier
+from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.md.kernel.linux.dm import DmError
 from tests.cluster.ports import free_ports
 from tests.nbd_client import NbdClient

@@ -7,11 +7,11 @@ from collections import defaultdict
 from concurrent.futures import Executor, Future
 from ipaddress import ip_interface
 
-from mdcluster.daemon._failover.commands import Outcome
-from mdcluster.daemon._failover.host import Host
-from mdcluster.daemon._failover.network import Assignment
-from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import Mailbox
+from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.host.host import Host
+from mdcluster.failover.host.network import Assignment
+from mdcluster.failover.model.records import Mailbox
+from mdcluster.failover.parts.part import PartError
 
 MOUNT_LINE = "30 1 9:512 / /srv/data rw,relatime - ext4 /dev/md_data rw\n"
 DB_GROUP = "sys/fs/cgroup/system.slice/system-db.slice/db.service"

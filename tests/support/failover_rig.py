@@ -3,9 +3,9 @@
 import asyncio
 from contextlib import asynccontextmanager
 
-from mdcluster.core.model._failover import Action
-from mdcluster.daemon._failover import agent, run
-from mdcluster.daemon._failover.records import HostSetup, Job, Plan, Spec, Volume
+from mdcluster.core.model.failover import Action
+from mdcluster.failover.agent import agent, run
+from mdcluster.failover.model.records import HostSetup, Job, Plan, Spec, Volume
 from tests.support.failover_host import FakeHost
 from tests.timings import TIMEOUT_S
 

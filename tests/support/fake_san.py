@@ -4,14 +4,14 @@ import threading
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from mdcluster.core.liveness.reservations import PreemptionTargets
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.timing import Timing
-from mdcluster.fence.pr_commands import ReservationError
-from mdcluster.fence.pr_status import ReservationStatus
+from mdcluster.core.writer.reservations import PreemptionTargets
 from mdcluster.fence.provider import FenceObserver
-from mdcluster.fence.registrations import Registrations
-from mdcluster.fence.reservation import ReservationFence
+from mdcluster.fence.reservations.commands import ReservationError
+from mdcluster.fence.reservations.provider import ReservationFence
+from mdcluster.fence.reservations.registrations import Registrations
+from mdcluster.fence.reservations.status import ReservationStatus
 from mdcluster.write_gate import boottime_ms
 
 

@@ -2,7 +2,7 @@
 
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.fence.agent import AgentFence
+from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.provider import NotConfirmed
 
 

@@ -6,7 +6,7 @@ resumes the copy. If the target's last reply is lost, the source's QEMU goes on 
 
 from dataclasses import dataclass
 
-from mdcluster.core.model._failover import Duty, GuestState, GuestStatus
+from mdcluster.core.model.failover import Duty, GuestState, GuestStatus
 
 COPYING, ARRIVED, GONE = "copying", "arrived", "gone"
 

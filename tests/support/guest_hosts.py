@@ -3,10 +3,16 @@
 import os
 
 from mdcluster.control.json_records import to_json
-from mdcluster.core.model._failover import Action
-from mdcluster.daemon._failover.commands import Commands, Outcome
-from mdcluster.daemon._failover.host import Host
-from mdcluster.daemon._failover.records import (
+from mdcluster.core.model.failover import Action
+from mdcluster.failover.guests.copies import Copies, Offer
+from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.part import Guests
+from mdcluster.failover.guests.permits import Permits
+from mdcluster.failover.guests.store import Store
+from mdcluster.failover.guests.virsh import Virsh
+from mdcluster.failover.host.commands import Commands, Outcome
+from mdcluster.failover.host.host import Host
+from mdcluster.failover.model.records import (
     Assignment,
     GuestOrder,
     HostSetup,
@@ -17,13 +23,7 @@ from mdcluster.daemon._failover.records import (
     Spec,
     Volume,
 )
-from mdcluster.daemon._guests.copies import Copies, Offer
-from mdcluster.daemon._guests.libvirt_files import LibvirtFiles
-from mdcluster.daemon._guests.part import Guests
-from mdcluster.daemon._guests.permits import Permits
-from mdcluster.daemon._guests.store import Store
-from mdcluster.daemon._guests.virsh import Virsh
-from mdcluster.workers import Workers
+from mdcluster.scheduling.workers import Workers
 from tests.support.mock_libvirt import MockLibvirt, guest_xml
 
 GUESTS = ("web", "db")

@@ -3,7 +3,6 @@
 from uuid import UUID
 
 from mdcluster.control.verbs import PROPOSAL_MAX_BYTES
-from mdcluster.core.model._syncs import LastingTrust, Scrub, ScrubPhase
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, Mismatch
 from mdcluster.core.model.ids import (
     MEMBERS_MAX,
@@ -15,6 +14,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
+from mdcluster.core.model.syncs import LastingTrust, Scrub, ScrubPhase
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX, UNREADABLE_RANGES_MAX
 from mdcluster.core.rules.sync.mismatches import MEMBER_NUMBERS_MAX, MISMATCHES_MAX

@@ -2,11 +2,11 @@
 
 import random
 
-from mdcluster.core.model import _failover as model
+from mdcluster.core.model import failover as model
 from mdcluster.core.model.cluster import ClusterState, Entry, FailedFence, Tombstone, Voter
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ARRAYS_MAX, CLUSTER_KEY
-from mdcluster.core.rules._remembered import with_failed_start
+from mdcluster.core.rules.failover.remembered import with_failed_start
 from tests.support.largest_array import INCARNATIONS, RECENT, VERSION, uuid
 
 NAME = "n" * 63

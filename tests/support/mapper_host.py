@@ -3,12 +3,12 @@
 import shutil
 from itertools import count
 
-from mdcluster.core.model._failover import Layer, LayerKind
-from mdcluster.daemon._failover.check import host_problems
-from mdcluster.daemon._failover.commands import Outcome
-from mdcluster.daemon._failover.layers import Layers
-from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
-from mdcluster.daemon._failover.stack import find_stack
+from mdcluster.core.model.failover import Layer, LayerKind
+from mdcluster.failover.agent.check import host_problems
+from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.host.stack import find_stack
+from mdcluster.failover.model.records import HostSetup, Spec, Volume
+from mdcluster.failover.parts.layers import Layers
 from tests.support.failover_host import FakeHost
 
 LUKS, LVM = Layer(LayerKind.LUKS, "secret"), Layer(LayerKind.LVM, "my-vg")

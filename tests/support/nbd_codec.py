@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 from typing import Final
 
-from mdcluster.md.nbd import _wire
-from mdcluster.md.nbd import protocol as proto
-from mdcluster.md.nbd.protocol import Export, ExportFlag, HandshakeFlag, NbdProtocolError
+from mdcluster.md.embedded.nbd import protocol as proto
+from mdcluster.md.embedded.nbd import wire
+from mdcluster.md.embedded.nbd.protocol import Export, ExportFlag, HandshakeFlag, NbdProtocolError
 
 REPLY_BYTES: Final = 16
 OPTION_REPLY_HEADER_BYTES: Final = 20
@@ -35,33 +35,33 @@ class OptionReplyHeader:
 
 def decode_reply(data: bytes | memoryview) -> Reply:
     proto._check_length(data, REPLY_BYTES, "reply")
-    magic, error, cookie = _wire.REPLY.unpack(data)
-    proto._check_magic(magic, _wire.REPLY_MAGIC, "reply")
+    magic, error, cookie = wire.REPLY.unpack(data)
+    proto._check_magic(magic, wire.REPLY_MAGIC, "reply")
     return Reply(cookie, error)
 
 
 def decode_greeting(data: bytes | memoryview) -> HandshakeFlag:
     proto._check_length(data, GREETING_BYTES, "greeting")
-    magic, style, flags = _wire.GREETING.unpack(data)
-    proto._check_magic(magic, _wire.GREETING_MAGIC, "greeting")
-    proto._check_magic(style, _wire.OPTION_MAGIC, "newstyle greeting")
+    magic, style, flags = wire.GREETING.unpack(data)
+    proto._check_magic(magic, wire.GREETING_MAGIC, "greeting")
+    proto._check_magic(style, wire.OPTION_MAGIC, "newstyle greeting")
     if not flags & HandshakeFlag.FIXED_NEWSTYLE:
         raise NbdProtocolError("the server does not speak fixed newstyle")
     return HandshakeFlag(flags)
 
 
 def encode_client_flags(flags: HandshakeFlag) -> bytes:
-    return _wire.CLIENT_FLAGS.pack(flags)
+    return wire.CLIENT_FLAGS.pack(flags)
 
 
 def encode_option(option: int, data: bytes = b"") -> bytes:
-    return _wire.OPTION.pack(_wire.OPTION_MAGIC, option, len(data)) + data
+    return wire.OPTION.pack(wire.OPTION_MAGIC, option, len(data)) + data
 
 
 def decode_option_reply(data: bytes | memoryview) -> OptionReplyHeader:
     proto._check_length(data, OPTION_REPLY_HEADER_BYTES, "option reply")
-    magic, option, reply, length_bytes = _wire.OPTION_REPLY.unpack(data)
-    proto._check_magic(magic, _wire.OPTION_REPLY_MAGIC, "option reply")
+    magic, option, reply, length_bytes = wire.OPTION_REPLY.unpack(data)
+    proto._check_magic(magic, wire.OPTION_REPLY_MAGIC, "option reply")
     if length_bytes > proto.OPTION_MAX_BYTES:
         raise NbdProtocolError(f"an option reply of {length_bytes} bytes")
     return OptionReplyHeader(option, reply, length_bytes)
@@ -70,6 +70,6 @@ def decode_option_reply(data: bytes | memoryview) -> OptionReplyHeader:
 def decode_export(data: bytes | memoryview) -> Export:
     """Decode the size and transmission flags. The protocol requires ignoring unknown flags."""
     proto._check_length(data, EXPORT_INFO_BYTES, "export")
-    size_bytes, flags = _wire.EXPORT.unpack(data)
+    size_bytes, flags = wire.EXPORT.unpack(data)
     known = flags & sum(ExportFlag)
     return Export(size_bytes, ExportFlag(known))

@@ -13,8 +13,8 @@ from mdcluster.core.events import (
     Event,
 )
 from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.runtime.journal.store import Store
 from mdcluster.runtime.loop import Runtime
-from mdcluster.runtime.store import Store
 from mdcluster.write_gate import WriteGate
 from tests.unit.limits import LIMIT_S
 

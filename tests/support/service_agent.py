@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.events import ServicesObserved
-from mdcluster.core.model._failover import Action, Readiness, ServiceState, ServiceStatus, Unfitness
+from mdcluster.core.model.failover import Action, Readiness, ServiceState, ServiceStatus, Unfitness
 from tests.support.guest_host import GuestHost
 
 AGENT_EFFECTS = (ControlServices, AllowServices, RebootHost)

@@ -11,12 +11,12 @@ from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.fence.chain import FenceChain
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import FaultInjector
-from mdcluster.members.members import MemberDisks
+from mdcluster.md.io.faults import FaultInjector
+from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.runtime.effects.executor import Executor
 from mdcluster.runtime.effects.local_arrays import LocalArrays
+from mdcluster.runtime.journal.store import Store
 from mdcluster.runtime.loop import Runtime
-from mdcluster.runtime.store import Store
 from mdcluster.write_gate import WriteGate, boottime_ms
 from tests.nbd_client import NbdClient
 from tests.timings import TIMEOUT_S, short_timing

@@ -3,8 +3,8 @@
 import os
 from contextlib import suppress
 
-from mdcluster.files import open_fd
-from mdcluster.md.member_io import _punch_hole
+from mdcluster.host.files import open_fd
+from mdcluster.md.io.member import _punch_hole
 
 PAGE_BYTES = 4096
 

@@ -14,7 +14,6 @@ from mdcluster.core.events import (
     SuperblocksWritten,
     Tick,
 )
-from mdcluster.core.leader.commit.pipeline import Pipeline, Proposal
 from mdcluster.core.messages import (
     ApplyAck,
     ApplyEntry,
@@ -44,6 +43,7 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.node import Node
 from mdcluster.core.timing import Timing
+from mdcluster.core.writer.commit.pipeline import Pipeline, Proposal
 
 INCARNATIONS = tuple(Incarnation(NodeId(name), f"boot of {name}") for name in "abc")
 ARRAYS = tuple(ArrayId(f"array {number}") for number in range(10))

@@ -9,7 +9,7 @@ import time
 from contextlib import contextmanager
 
 from mdcluster.control.verbs import NoArgs, Verb
-from mdcluster.tools.live._alerting.retries import FIRST_DELAY_MS
+from mdcluster.tools.monitor.retries import FIRST_DELAY_MS
 from tests.cluster.mixed_releases import MixedCluster
 from tests.cluster.polling import is_listening
 from tests.released import ROOT

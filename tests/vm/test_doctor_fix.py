@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from mdcluster.config._short_timings import STORAGE_TIMINGS
+from mdcluster.config.short_timings import STORAGE_TIMINGS
 from tests.vm.cluster import iscsi, nvme
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.recipes import shell

@@ -34,7 +34,7 @@ ip address add 10.78.0.{n}/24 dev svc; ip address add fd00::{n}/64 dev svc
 """
 PROBE = """
 import sys
-from mdcluster.daemon._failover.address import FloatingAddress, Network
+from mdcluster.failover.parts.address import FloatingAddress, Network
 for address in sys.argv[1:]:
     print(FloatingAddress(Network(), address).claimant() or "free")
 """

@@ -11,7 +11,7 @@ from tests.vm.cluster.sites import TwoSiteCluster
 
 pytestmark = [pytest.mark.kernel("6.12"), pytest.mark.long]
 ACL = f"{CONFIG}/iscsi/{IQN}:d1/tpgt_1/acls/{IQN}:node2/attrib"
-LUN = "from mdcluster.fence.pr_commands import Lun; lun = Lun('/dev/mapper/d1')"
+LUN = "from mdcluster.fence.reservations.commands import Lun; lun = Lun('/dev/mapper/d1')"
 WAITERS = "for p in /proc/[0-9]*; do grep -qs 'State:.D' $p/status && cat $p/stack; done; true"
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import Verb
-from mdcluster.md.kernel._bad_sectors.failed_reads import REREAD_MIN_S
+from mdcluster.md.kernel.bad_sectors.failed_reads import REREAD_MIN_S
 from mdcluster.md.kernel.error_gates.state import GatePolicy
 from tests.vm.lab.accelerator import uses_uml
 from tests.walk.copies.disks import DATA_OFFSET_BYTES, bad_block

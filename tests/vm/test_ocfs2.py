@@ -13,7 +13,7 @@ import pytest
 
 from mdcluster.config.settings import parse_settings
 from mdcluster.control.verbs import Verb
-from mdcluster.fence.agent_metadata import AgentMetadata
+from mdcluster.fence.agent.metadata import AgentMetadata
 from mdcluster.fence.stall import longest_stall_ms, o2cb_threshold_for
 from tests.cluster.images import assert_identical, superblock
 from tests.vm.cluster.harness import VmCluster

@@ -39,7 +39,7 @@ systemctl start mdclusterd
 HASTY_GUARD = """
 import os, time
 from mdcluster.daemon import main
-from mdcluster.daemon._shutdown_guard import deadline, stalls
+from mdcluster.daemon.shutdown_guard import deadline, stalls
 def once_it_hangs(*args, count_down=deadline.count_down, **options):
     while not os.path.exists("/dev/hanging"):
         time.sleep(1)

@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
-from mdcluster.control._storage_test import Op
+from mdcluster.control.storage_test import Op
 from mdcluster.control.verbs import NoArgs, Verb
-from mdcluster.tools._storage_test import command
-from mdcluster.tools._storage_test.nodes import Nodes
-from mdcluster.tools._storage_test.report import Report
+from mdcluster.tools.storage_test import command
+from mdcluster.tools.storage_test.nodes import Nodes
+from mdcluster.tools.storage_test.report import Report
 from tests.unit.tools import schemas
 from tests.vm.cluster import reserved
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster

@@ -10,17 +10,17 @@ LAB = {"nodes": 1, "disks": (Disk("d1", 32),), "udev": True}
 DISK = "/dev/mapper/d1"
 DRIVER = """
 from pathlib import Path
-from mdcluster.md.kernel._start_trial import KernelStartTrial
+from mdcluster.md.kernel.selftest.start_trial import KernelStartTrial
 print(KernelStartTrial(Path("/run/mdcluster"), has_gates=True).problem([1, 10]), end="")
 """
 MEMBER = f"""
-from mdcluster.members._write_trial import try_writing
+from mdcluster.members.write_trial import try_writing
 try_writing("{DISK}")
 """
 CABLE = """
-from mdcluster.core.model._failover import Services
-from mdcluster.daemon._failover.network import Network
-from mdcluster.daemon._forecast.cable import find_cabling
+from mdcluster.core.model.failover import Services
+from mdcluster.failover.host.network import Network
+from mdcluster.daemon.trials.cable import find_cabling
 print(*find_cabling(["10.77.0.1"], [("r", Services((), "10.77.0.99/24"))], Network()), end="")
 """
 

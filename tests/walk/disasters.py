@@ -10,7 +10,7 @@ from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.md.nbd.protocol import NbdError
+from mdcluster.md.embedded.nbd.protocol import NbdError
 from tests.walk import checks, failover
 from tests.walk.admin import DONE, REFUSED
 from tests.walk.report import Violation

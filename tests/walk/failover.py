@@ -12,7 +12,7 @@ from pathlib import Path
 
 from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model.feature_table import Feature
 from tests.walk import faults, hidden_defects, services
 from tests.walk.admin import DONE
 from tests.walk.forecasts import Forecast

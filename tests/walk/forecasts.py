@@ -6,7 +6,7 @@ changes both.
 
 import time
 
-from mdcluster.control._forecast import WhatIfData
+from mdcluster.control.forecast import WhatIfData
 from mdcluster.control.verbs import Verb, WhatIfArgs
 from tests.walk.report import Violation
 

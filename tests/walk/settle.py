@@ -6,7 +6,7 @@ from mdcluster.control.arrays import ArrayDetail, MemberStateName, UnfinishedSta
 from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.md.nbd.protocol import NbdError
+from mdcluster.md.embedded.nbd.protocol import NbdError
 from tests.timings import TIMEOUT_S
 from tests.walk import checks, faults
 from tests.walk.admin import REFUSED

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from mdcluster.tools.cli import _failover, values
+from mdcluster.tools.cli import failover, values
 from mdcluster.tools.cli.command import (
     DEVICE_KEYWORDS,
     MEMBER_ACTIONS,
@@ -119,7 +119,7 @@ def _check_misc(command: Command) -> None:
         raise UsageError("--setup needs the hosts, as in --setup alpha beta gamma")
     _check_sync_options(command, action)
     _check_what_if(command, action)
-    _failover.check(command, action)
+    failover.check(command, action)
     if action in MISC_ACTIONS and not device:
         if action in ("examine", "adopt") and not command.has("scan"):
             raise UsageError(f"No devices to {action}")
@@ -193,7 +193,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("keep", ("resolve-fork",)),
         *((name, ("action",)) for name in ("trust", "listed-only")),
         *((name, ("sync-budget",)) for name in ("total-speed", "max-syncs", "same-disk")),
-        *((name, ("failover",)) for name in _failover.SETTING_OPTIONS),
+        *((name, ("failover",)) for name in failover.SETTING_OPTIONS),
         ("cold", ("failover-move", "drain")),
         ("pull-cables", ("test-storage",)),
         ("listen", ("serve",)),

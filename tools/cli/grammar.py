@@ -8,7 +8,7 @@ it. Unknown, ambiguous, misplaced or contradictory options are refused, with sug
 from collections.abc import Sequence
 from typing import Final
 
-from mdcluster.tools.cli import _failover, _suggestions
+from mdcluster.tools.cli import failover, suggestions
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import (
     DEVICELESS_ACTIONS,
@@ -147,7 +147,7 @@ class _Parser:
             shown = f"-{letter}"
             option = option_by_letter(letter, self.mode)
             if option is None:
-                close = _suggestions.similar_options(word[1:])
+                close = suggestions.similar_options(word[1:])
                 hint = f"; did you mean --{close[0]}?" if close else ""
                 raise UsageError(f"unknown option {shown} in {word}{hint}")
             if option.needs_value:
@@ -192,9 +192,7 @@ class _Parser:
             self.mode = wanted
             if wanted is Mode.MISC and self.steps:
                 first = self.steps[0].device
-                raise UsageError(
-                    _suggestions.device_before_option(first, option, value, self.words)
-                )
+                raise UsageError(suggestions.device_before_option(first, option, value, self.words))
         elif wanted is not self.mode:
             raise UsageError(
                 f'{shown} would set mdcadm mode to "{wanted}", '
@@ -232,8 +230,8 @@ class _Parser:
 
     def _record_option(self, option: Option, value: str) -> None:
         old = self.options.get(option.name)
-        if old is not None and option.name in _failover.LIST_OPTIONS:
-            self.options[option.name] += _failover.SEPARATOR + value
+        if old is not None and option.name in failover.LIST_OPTIONS:
+            self.options[option.name] += failover.SEPARATOR + value
             return
         if old == value or (old is not None and option.name in _FIRST_VALUE_WINS):
             return
@@ -312,7 +310,7 @@ def _find_long_option(name: str) -> Option:
         raise UsageError(
             f"option --{name} is ambiguous: {', '.join(f'--{full}' for full in begun)}"
         )
-    close = _suggestions.similar_options(name)
+    close = suggestions.similar_options(name)
     hint = f"; did you mean {' or '.join(f'--{one}' for one in close)}?" if close else ""
     raise UsageError(f"unknown option --{name}{hint or '; see mdcadm --help'}")
 

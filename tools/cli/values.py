@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from mdcluster.devnames import array_name_of
 from mdcluster.errors import MdclusterError
+from mdcluster.host.devnames import array_name_of
 
 USAGE_EXIT: Final = 2
 

@@ -6,8 +6,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from mdcluster.control._forecast import ForecastState, summary
-from mdcluster.control._monitors import Channel, MonitorReport, MonitorsData, NodeMonitors
 from mdcluster.control.arrays import Health
 from mdcluster.control.checkup import (
     Checkup,
@@ -20,9 +18,11 @@ from mdcluster.control.checkup import (
 )
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
+from mdcluster.control.forecast import ForecastState, summary
+from mdcluster.control.monitors import Channel, MonitorReport, MonitorsData, NodeMonitors
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
 from mdcluster.control.verbs import CheckupArgs, MonitorsArgs, Verb
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.reasons import Code
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command

@@ -12,9 +12,9 @@ from mdcluster.control.errors import ControlError
 from mdcluster.control.status import NodeInfo, NodeRole
 from mdcluster.core.model.reasons import Code
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.agent import AgentFence
-from mdcluster.fence.agent_metadata import AgentMetadata
-from mdcluster.fence.power import query_power_state
+from mdcluster.fence.agent.metadata import AgentMetadata
+from mdcluster.fence.agent.power import query_power_state
+from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.doctor import NodeCheckup, collect_checkups

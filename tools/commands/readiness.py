@@ -7,16 +7,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from mdcluster.control._failover import state_text
 from mdcluster.control.arrays import ArrayDetail, WaitInfo
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
+from mdcluster.control.failover import state_text
 from mdcluster.control.status import ClusterStatus, WhyData
 from mdcluster.control.verbs import ActivateArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.daemon.sdnotify import SystemdNotifier
-from mdcluster.devnames import kernel_names
+from mdcluster.host.devnames import kernel_names
+from mdcluster.host.sdnotify import SystemdNotifier
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command

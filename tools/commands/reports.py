@@ -13,8 +13,8 @@ from mdcluster.control.protocol import Reply
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools import queries
-from mdcluster.tools._layout import terminal_width, wrap
 from mdcluster.tools.cli.command import Command, Step
+from mdcluster.tools.layout import terminal_width, wrap
 from mdcluster.tools.output import Output, array_path
 
 EXIT_TEST_ERROR = 4
@@ -195,10 +195,10 @@ def check_timing(command: Command, output: Output) -> int:
     """Print the rules that this node's timeouts must obey for safety. Return 1 if any is broken."""
     from mdcluster.config.settings import SETTINGS_FILE, load_settings  # noqa: PLC0415
     from mdcluster.core.timing import safety_proof_text, violations  # noqa: PLC0415
-    from mdcluster.fence._watchdog.spared_wait import configured_spared_ms  # noqa: PLC0415
     from mdcluster.fence.build import describe_fencing  # noqa: PLC0415
     from mdcluster.fence.checks import metadata_of  # noqa: PLC0415
     from mdcluster.fence.stall import describe_stall, longest_stall_ms  # noqa: PLC0415
+    from mdcluster.fence.watchdog.spared_wait import configured_spared_ms  # noqa: PLC0415
 
     path = command.options.get("config", str(SETTINGS_FILE))
     settings = load_settings(path, required=command.has("config"))

@@ -7,13 +7,13 @@ is part of the committed state, so a later writer does not repeat the work.
 import time
 
 from mdcluster.control.client import Client, RefusedError
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cures import steps_to_raise_level
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.errors import MdclusterError
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
-from mdcluster.tools.commands import _check_run
+from mdcluster.tools.commands import check_run
 from mdcluster.tools.output import Output, array_path
 
 DEFAULT_INTERVAL_DAYS = "25"
@@ -41,7 +41,7 @@ def run(command: Command, client: Client, output: Output) -> int:
     if status.writer != status.node:
         output.info(f"nothing to do: scheduled checks run on the writer, {status.writer}")
     else:
-        checks = _check_run.CheckRun(client, output, until_s)
+        checks = check_run.CheckRun(client, output, until_s)
         for name in (array.name for array in checks.arrays()):
             try:
                 state, text = checks.check_if_due(name, days, dry_run=command.has("dry-run"))

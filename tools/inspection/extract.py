@@ -8,9 +8,9 @@ from typing import Final
 
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.rules._copies import survivors
-from mdcluster.core.rules._copies.reads import demotions
-from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.copies import survivors
+from mdcluster.core.rules.copies.reads import demotions
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.geometry import survives_without, visible_array_sectors
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 from mdcluster.errors import MdclusterError

@@ -2,7 +2,7 @@
 
 The rules match the daemon's. For a cluster array, the newest commit on any member says which
 members are in sync, regardless of the superblocks. A member that lacks that commit is refused as
-outdated (`members/area.py`, `core/leader/commit/round_planner.py`). For a plain array, the event
+outdated (`members/area.py`, `core/writer/commit/round_planner.py`). For a plain array, the event
 counts decide, as in mdadm and `--adopt` (`metadata/scan.py`). While a resync is unfinished, only
 its source is read: the first copy of each block, unless that is distrusted.
 """
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from mdcluster.core.model.array import Member, MemberState
-from mdcluster.core.rules._copies.reads import sync_sources
+from mdcluster.core.rules.copies.reads import sync_sources
 from mdcluster.core.rules.geometry import ordered_mirror_sets
 from mdcluster.metadata import errors
 from mdcluster.metadata import superblock as sb

@@ -1,1 +1,1 @@
-"""The long-running `mdcadm` commands: `--watch`, `--events` and `--monitor`."""
+"""The `mdcadm` commands that follow the cluster: `--watch` and `--events`."""

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError, NoDaemonError
 from mdcluster.control.protocol import SILENCE_MAX_S, EventLine
-from mdcluster.core._backoff import doubled
+from mdcluster.core.backoff import doubled
 from mdcluster.formatting import format_utc
 
 RETRY_MIN_S: Final = 0.1

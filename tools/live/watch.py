@@ -21,7 +21,7 @@ from mdcluster.control.member_io import MemberIoData
 from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
-from mdcluster.core._backoff import doubled
+from mdcluster.core.backoff import doubled
 from mdcluster.formatting import format_utc
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.live.latency import Latency, latencies

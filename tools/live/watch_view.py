@@ -16,8 +16,6 @@ from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
-from mdcluster.control import _forecast
-from mdcluster.control._failover import guests_text, summary, troubled_guests
 from mdcluster.control.arrays import (
     ArrayStateName,
     Health,
@@ -31,14 +29,17 @@ from mdcluster.control.arrays import (
     eta_of_all_syncs_s,
 )
 from mdcluster.control.event_kinds import format_fields
+from mdcluster.control.failover import guests_text, summary, troubled_guests
+from mdcluster.control.forecast import ForecastState
+from mdcluster.control.forecast import summary as forecast_summary
 from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import ClusterStatus, NodeInfo
 from mdcluster.core.model.labels import sync_label
 from mdcluster.formatting import human_size_brief, plural
-from mdcluster.tools._layout import CommandLine
+from mdcluster.tools.layout import CommandLine
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.output import array_path, one_line
-from mdcluster.tools.render._advice import causes_by_heading
+from mdcluster.tools.render.advice import causes_by_heading
 from mdcluster.tools.render.causes import Cause, cause_lines
 from mdcluster.tools.render.cluster import STATE_COLOURS, link_endpoints, node_state, shown_nodes
 from mdcluster.tools.render.history import describe_event, local_time
@@ -216,8 +217,8 @@ def _header_lines(state: WatchState, width: int = WIDTH_MAX) -> Iterator[Text]:
         )
         yield from _wrap([line], width)
         if forecast := status.forecast:
-            colour = "" if forecast.state == _forecast.ForecastState.AS_PROMISED else "yellow"
-            yield Text(f"Forecast: {one_line(_forecast.summary(forecast, status.health))}", colour)
+            colour = "" if forecast.state == ForecastState.AS_PROMISED else "yellow"
+            yield Text(f"Forecast: {one_line(forecast_summary(forecast, status.health))}", colour)
     if state.problem:
         line = Text(f"RECONNECTING: {one_line(state.problem)}", "red")
         yield from _wrap([line], width)[:ERROR_LINES_MAX]

@@ -8,9 +8,9 @@ from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.devnames import array_name_of
 from mdcluster.errors import MdclusterError
-from mdcluster.files import read_bounded
+from mdcluster.host.devnames import array_name_of
+from mdcluster.host.files import read_bounded
 
 FILES: Final = ("/etc/mdadm/mdadm.conf", "/etc/mdadm.conf")
 FILE_BYTES_MAX: Final = 1 << 20

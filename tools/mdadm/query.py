@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from mdcluster.blockdev import is_error_gate, read_attribute
 from mdcluster.errors import MdclusterError
 from mdcluster.formatting import human_size_brief, printable
+from mdcluster.host.blockdev import is_error_gate, read_attribute
 from mdcluster.metadata import examine, scan
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import MetadataError, UnsupportedError

@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.tools._layout import message_lines, wrap
 from mdcluster.tools.cli.values import is_member_id
+from mdcluster.tools.layout import message_lines, wrap
 from mdcluster.tools.output import duration, one_line
 
 _UUID_CHARS: Final = 36

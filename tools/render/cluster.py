@@ -3,16 +3,16 @@
 from collections.abc import Iterator
 from typing import Final
 
-from mdcluster.control import _forecast
-from mdcluster.control._failover import summary
-from mdcluster.control._remembered import fence_text, start_text
+from mdcluster.control import forecast
+from mdcluster.control.failover import summary
+from mdcluster.control.remembered import fence_text, start_text
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.formatting import format_local, plural, sync_budget_text
-from mdcluster.tools._layout import terminal_width, wrap
+from mdcluster.tools.layout import terminal_width, wrap
 from mdcluster.tools.output import Output, one_line
-from mdcluster.tools.render._advice import causes_by_heading, in_order_of_action
+from mdcluster.tools.render.advice import causes_by_heading, in_order_of_action
 from mdcluster.tools.render.causes import cause_lines, group_by_cause
 
 _COLUMN_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
@@ -95,7 +95,7 @@ def _header_lines(status: ClusterStatus) -> Iterator[str]:
     if status.health:
         yield f"    Health : {status.health}"
     if status.forecast:
-        yield f"  Forecast : {one_line(_forecast.summary(status.forecast, status.health))}"
+        yield f"  Forecast : {one_line(forecast.summary(status.forecast, status.health))}"
     yield f"    Writer : {one_line(status.writer) or 'none'}"
     yield f"      Term : {status.term}"
     yield f"     Lease : {_lease_text(status)}"

@@ -9,8 +9,6 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from mdcluster.control._failover import guests_text, settings_of, summary
-from mdcluster.control._remembered import start_text
 from mdcluster.control.arrays import (
     ArrayDetail,
     ArrayStateName,
@@ -21,8 +19,10 @@ from mdcluster.control.arrays import (
     SyncKindName,
     SyncState,
 )
+from mdcluster.control.failover import guests_text, settings_of, summary
+from mdcluster.control.remembered import start_text
 from mdcluster.formatting import format_local, human_size, plural, printable, shell_value
-from mdcluster.tools._layout import message_lines, wrap
+from mdcluster.tools.layout import message_lines, wrap
 from mdcluster.tools.output import array_link, array_path, duration
 from mdcluster.tools.render.health import EXIT_CODES, describe_wait
 
@@ -280,7 +280,7 @@ def _failure_rows(array: ArrayDetail, width: int) -> Iterator[str]:
 def _problem_rows(array: ArrayDetail, width: int) -> Iterator[str]:
     indent = " " * len(_row("", ""))
     if array.problems:
-        from mdcluster.tools.render._advice import in_order_of_action  # noqa: PLC0415  slow to load
+        from mdcluster.tools.render.advice import in_order_of_action  # noqa: PLC0415  slow to load
 
         yield _row("Health", array.health)
         has_writer = all(problem.cause != "writer" for problem in array.problems)

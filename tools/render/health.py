@@ -13,7 +13,7 @@ EXIT_CODES = {Health.HEALTHY: 0, Health.DEGRADED: EXIT_DEGRADED, Health.BLOCKED:
 def health_problems(
     status: ClusterStatus, arrays: Iterable[ArraySummary]
 ) -> Iterator[tuple[int, str]]:
-    from mdcluster.tools.render._advice import in_order_of_action  # noqa: PLC0415  slow to load
+    from mdcluster.tools.render.advice import in_order_of_action  # noqa: PLC0415  slow to load
 
     if status.health is not None:
         problems = in_order_of_action(status.problems, has_writer=bool(status.writer))

@@ -12,8 +12,8 @@ from mdcluster.config.settings import SETTINGS_FILE, load_settings
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.client import Client
 from mdcluster.control.protocol import KEEPALIVE_S
-from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.errors import MdclusterError
+from mdcluster.host.sdnotify import SystemdNotifier
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError

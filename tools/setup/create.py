@@ -7,13 +7,13 @@ produces the same files. No daemon starts before all hosts have their files.
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from mdcluster.config import _short_timings
+from mdcluster.config import short_timings
 from mdcluster.config.clusterips import NodeLine, render_line
 from mdcluster.config.settings import Settings
 from mdcluster.control.provision import ConfigFile, DiskInfo, Op, SetupError
 from mdcluster.tools.setup import choices, files, steps
-from mdcluster.tools.setup._cures import add_cures
 from mdcluster.tools.setup.choices import SharedDisk
+from mdcluster.tools.setup.cures import add_cures
 from mdcluster.tools.setup.hosts import HostSession, Sessions, run_on_all
 from mdcluster.tools.setup.request import HostSpec, TomlTable
 from mdcluster.tools.setup.steps import SetupPlan, SetupStep
@@ -76,19 +76,19 @@ def plan(
 
 
 def _short_watchdog(settings: Settings, *, is_new: bool) -> TomlTable:
-    if settings.timing.watchdog_ms in (0, _short_timings.WATCHDOG_MS):
+    if settings.timing.watchdog_ms in (0, short_timings.WATCHDOG_MS):
         return {}
     if not is_new:
         raise SetupError(
             "--short-timings would change watchdog_ms, for which all daemons must stop; see "
             '"Short timings" in TIMEOUTS.md'
         )
-    return {"timing": {"watchdog_ms": _short_timings.WATCHDOG_MS}}
+    return {"timing": {"watchdog_ms": short_timings.WATCHDOG_MS}}
 
 
 def _short_timing_risks(settings: Settings) -> Iterator[str]:
     timing = settings.timing
-    if not _short_timings.has_short_timings(timing):
+    if not short_timings.has_short_timings(timing):
         return
     yield (
         f"short timings: a member that takes more than {timing.write_deadline_ms / 1000:g} s for a "
@@ -99,7 +99,7 @@ def _short_timing_risks(settings: Settings) -> Iterator[str]:
         f"{timing.device_timeout_ms / 1000:g} s late, as some do when a controller fails, can "
         "corrupt the data after a host is fenced"
     )
-    if timing.watchdog_ms == _short_timings.WATCHDOG_MS:
+    if timing.watchdog_ms == short_timings.WATCHDOG_MS:
         yield (
             "short timings: a pause of a daemon or of the network for more than 2 s can reset "
             f"hosts, and so can a crashed daemon that is not back in {timing.watchdog_ms // 1000} s"

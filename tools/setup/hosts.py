@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from typing import Any, Final, TypeVar
 
-from mdcluster._host.programs import run_program
 from mdcluster.config.localhost import local_addresses
 from mdcluster.control.json_records import from_json
 from mdcluster.control.provision import (
@@ -24,6 +23,7 @@ from mdcluster.control.provision import (
     SetupError,
 )
 from mdcluster.control.status import ClusterStatus
+from mdcluster.host.programs import run_program
 from mdcluster.version import VERSION
 
 SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=20", "--")

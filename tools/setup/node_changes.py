@@ -13,7 +13,7 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.core.model.cures import mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.tools.setup import choices, files, steps
-from mdcluster.tools.setup._cures import add_cures, offers_of
+from mdcluster.tools.setup.cures import add_cures, offers_of
 from mdcluster.tools.setup.hosts import (
     HostSession,
     Sessions,

@@ -5,8 +5,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from mdcluster.config._short_timings import STORAGE_TIMINGS
 from mdcluster.config.clusterips import NODES_MAX, did_you_mean
+from mdcluster.config.short_timings import STORAGE_TIMINGS
 from mdcluster.tools.cli.values import UsageError
 
 AGENTS_DIR: Final = "/usr/sbin"

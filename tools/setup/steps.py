@@ -10,7 +10,7 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
 from mdcluster.control.provision import ConfigFile, Op, SetupError
 from mdcluster.control.status import ClusterStatus, NodeRole
-from mdcluster.daemon.sites import site_warnings
+from mdcluster.daemon.checks.sites import site_warnings
 from mdcluster.tools.setup import files
 from mdcluster.tools.setup.choices import pick_address
 from mdcluster.tools.setup.hosts import HostSession, resolve_ssh_target, run_on_all

@@ -29,7 +29,7 @@ its own copying has ended and it has caught up on inherited arrays, and again af
 
 from typing import Protocol
 
-from mdcluster.core import _watchdog_wait
+from mdcluster.core import watchdog_wait
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.env import Env
 from mdcluster.core.events import Fenced, FencePending, FenceStarted
@@ -41,15 +41,15 @@ from mdcluster.core.messages import (
     ReportRequest,
     WitnessReport,
 )
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, may_vote
-from mdcluster.core.rules._fence_waits import eviction_wait_ms, silence_before_term_ms
-from mdcluster.core.rules.cluster._votes import is_host_quorum
+from mdcluster.core.rules.cluster.fence_waits import eviction_wait_ms, silence_before_term_ms
+from mdcluster.core.rules.cluster.votes import is_host_quorum
 
 FENCED_INCARNATIONS_MAX = 256
 WRITABLE_AGAIN_TEXT = "the state directory is writable again"
@@ -430,14 +430,14 @@ class FailureDetector:
         )
 
     def _spared_ms(self, incarnation: Incarnation, restart_ms: int) -> int:
-        """Return the needless part of the wait for a watchdog. `_watchdog_wait.py` says why."""
+        """Return the needless part of the wait for a watchdog. `watchdog_wait.py` says why."""
         heard_ms, since_ms = self.last_request_ms(incarnation), self._timed_feeds_since_ms
         peer, timing = self.peers.get(incarnation.node), self._env.timing
         if peer is None or since_ms is None or heard_ms < since_ms:
             return 0
         if peer.prepared_ms > heard_ms + timing.io_lease_usable_ms:
             return 0  # Until it prepared an array, the node may have fed without a lease.
-        return _watchdog_wait.spared_ms(
+        return watchdog_wait.spared_ms(
             timing,
             self._stable_state.cluster.level,
             restart_ms=restart_ms,
@@ -501,7 +501,7 @@ class FailureDetector:
     def on_confirmed(self, ev: Fenced) -> None:
         self._connections.on_fence_ended(ev)
         if ev.deferred or ev.incarnation not in self.fencing:
-            return  # the eviction was cancelled, or `leader/deferred_fences.py` handles this result
+            return  # the eviction was cancelled, or `writer/deferred_fences.py` handles this result
         if ev.last_request_ms == self.last_request_ms(ev.incarnation):
             self._record_fenced(ev.incarnation, ev.how)
         else:

@@ -2,13 +2,13 @@
 
 Each heartbeat acknowledgement requests a lease, which the *next* heartbeat grants. The lease counts
 from when this node sent the request. `failure_detector.py` explains how fencing relies on that.
-After a restart or a handover, the suspension comes a little later (`_write_grace.py`).
+After a restart or a handover, the suspension comes a little later (`write_grace.py`).
 """
 
 from mdcluster.core.effects import SuspendAllWrites
 from mdcluster.core.env import Env
 from mdcluster.core.events import Preempted
-from mdcluster.core.liveness._write_grace import WriteGrace
+from mdcluster.core.liveness.write_grace import WriteGrace
 from mdcluster.core.messages import Heartbeat, HeartbeatAck
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.quorum.election import Election

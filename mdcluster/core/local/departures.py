@@ -19,7 +19,7 @@ Leaving an array:
 * The node stays out until --assemble or a daemon restart. `Rejoin` lists the exceptions.
 * If the node prepares a cluster-wide stop and its writes did not end cleanly, it refuses and leaves
   instead. A committed stop would drop the resync that the members need.
-* The departure waits until the services of a failover are down (`_services.py`).
+* The departure waits until the services of a failover are down (`services.py`).
 * An array that lists this incarnation, but is not running when the daemon starts, has crashed.
 * A departure that is uncommitted at exit is saved as a `LeaveRecord`. Other nodes may act on that
   record at any later time, so this node never runs the array again without a new join.
@@ -42,15 +42,15 @@ from mdcluster.core.env import Env
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
-from mdcluster.core.model._foreign_writes import ForeignWrite
 from mdcluster.core.model.array import ArrayState, LeaveRecord, MemberState
 from mdcluster.core.model.changes import EndIncarnation, FailMember, FailureKind, RemoveRunningNode
 from mdcluster.core.model.cures import Hint, mdcadm, start_arguments
+from mdcluster.core.model.foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import ARRAYS_MAX, ARRAYS_PER_MESSAGE_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.model.reasons import Code, ReplyState, reason_of
 from mdcluster.core.model.waits import Wait, WaitCause
-from mdcluster.core.rules._copies import overwritten
+from mdcluster.core.rules.copies import overwritten
 from mdcluster.core.rules.data_loss import is_dispensable
 from mdcluster.core.rules.geometry import survives_without
 

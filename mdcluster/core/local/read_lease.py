@@ -29,7 +29,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, tombstone_version
-from mdcluster.core.rules._copies import views
+from mdcluster.core.rules.copies import views
 from mdcluster.core.timing import Timing
 
 TIMER = "reads"

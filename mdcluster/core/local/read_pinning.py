@@ -2,7 +2,7 @@
 
 A dead node's last writes may have reached only some members, and balanced reads would then return
 changing data. So every node reads from the first in-sync member that is not passed over for a
-better one (`_copies/reads.py`), which is also the resync source. That lasts from the first
+better one (`copies/reads.py`), which is also the resync source. That lasts from the first
 suspicion until the dead node's dirty chunks are resynced. Reads are also pinned while any part of
 the array may differ, and while this node hears no writer and shares the array. A node that has
 joined unnoticed cannot have written, because its writes wait until this node has applied the join.
@@ -16,8 +16,8 @@ from mdcluster.core.effects import PinReads
 from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.rules._copies import reads
-from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.copies import reads
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.geometry import resync_sources
 
 

@@ -16,7 +16,7 @@ node has stopped using that member:
   (`FailEarly`). While md moves a suspended range, it can do nothing else until they complete.
 * An array from an earlier daemon is in an unknown state. Until the first `UnblockWrites`, it counts
   as newly started, and every faulty member is assumed to block writes. A steady array is
-  the exception: md blocks nothing there, and uses the stored state's members (`_write_grace.py`).
+  the exception: md blocks nothing there, and uses the stored state's members (`write_grace.py`).
 """
 
 import hashlib

@@ -1,4 +1,4 @@
-"""This node's part in the writer's prepare and probe rounds (`leader/commit/rounds.py`).
+"""This node's part in the writer's prepare and probe rounds (`writer/commit/rounds.py`).
 
 * A reply goes to the writer that asked, in that writer's term.
 * A change of writer does not undo a preparation, which the old writer may have committed. The new

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import ClassVar
 
-from mdcluster.core.model import _syncs
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model import syncs
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
@@ -224,8 +224,8 @@ class ArrayState:
     sync_only: bool = added(False, since=5)  # the writer runs the array only to sync it
     kept_stopped: bool = added(False, since=5)  # --stop also forbids starting it just to sync
     mismatches: tuple[Mismatch, ...] = added((), since=6)  # found by a check, and not yet repaired
-    scrub: _syncs.Scrub | None = added(None, since=7)
-    lasting_trust: _syncs.LastingTrust | None = added(None, since=8)
+    scrub: syncs.Scrub | None = added(None, since=7)
+    lasting_trust: syncs.LastingTrust | None = added(None, since=8)
 
     def is_snapshot_member(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar
 
-from mdcluster.core.model import _failover
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model import failover
 from mdcluster.core.model.array import ArrayState, Mismatch, SyncKind
 from mdcluster.core.model.cluster import ClusterState, Restart, Witness
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
@@ -574,7 +574,7 @@ class SetFailover:
     """Create or update a failover. Below feature level 9, a running one keeps its services."""
 
     SINCE: ClassVar[int] = 7
-    config: _failover.FailoverConfig
+    config: failover.FailoverConfig
     definitions: str = added("", since=9)  # as in `Group`; '' keeps those of an existing group
 
 
@@ -584,7 +584,7 @@ class SetFailoverMode:
 
     SINCE: ClassVar[int] = 7
     group: ArrayId  # any of its arrays
-    mode: _failover.Mode
+    mode: failover.Mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -610,8 +610,8 @@ class AdvanceFailover:
     """The writer's next step. It has no effect if a command has changed the group meanwhile."""
 
     SINCE: ClassVar[int] = 7
-    before: _failover.Group
-    after: _failover.Group
+    before: failover.Group
+    after: failover.Group
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,9 +7,9 @@ of the protocol (docs/internals/PROTOCOL.md).
 from dataclasses import dataclass
 from typing import ClassVar
 
-from mdcluster.core.model import _failover
-from mdcluster.core.model._feature_table import Feature
+from mdcluster.core.model import failover
 from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, added
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId, TimingValues
 
@@ -93,7 +93,7 @@ class ClusterState:
     writers: tuple[Incarnation, ...] = added((), since=6)  # writers with unsettled writes
     restarts: tuple[Restart, ...] = added((), since=6, optional=True)
     sync_budget: SyncBudget = added(SyncBudget(), since=6)
-    failovers: tuple[_failover.Group, ...] = added((), since=7)
+    failovers: tuple[failover.Group, ...] = added((), since=7)
     drained: tuple[str, ...] = added((), since=7)  # the voters that take no failover group
     failed_fences: tuple[FailedFence, ...] = added((), since=9)
 

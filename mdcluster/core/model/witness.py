@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 from typing import ClassVar
 
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import U32, ArrayId, CommitVersion, DeviceId, NodeId
 
@@ -17,7 +17,7 @@ class Bid:
 
     boot_id: str
     has_carrier: bool
-    # The remaining fields are the bidder's `Condition` (`rules/_fitness.py`).
+    # The remaining fields are the bidder's `Condition` (`failover/fitness.py`).
     is_ready: bool = added(True, since=9)
     doubtful: tuple[ArrayId, ...] = added((), since=9)
     unreached: tuple[DeviceId, ...] = added((), since=9)

@@ -1,1 +1,1 @@
-"""Election of the writer and counting of votes, including those of a witness or a dead peer."""
+"""The election of the writer, and the state that a voter must not forget."""

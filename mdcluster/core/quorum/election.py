@@ -36,7 +36,7 @@ from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, Incarnation, NodeId
 from mdcluster.core.quorum import vote_parts
 from mdcluster.core.quorum.stable_state import StableState, may_vote
-from mdcluster.core.rules.cluster._votes import is_quorum
+from mdcluster.core.rules.cluster.votes import is_quorum
 from mdcluster.core.timing import vote_delay_ms
 
 HEARTBEAT_ROUNDS_MAX = 64
@@ -220,7 +220,7 @@ class Election:
         """Return for how long this node has known `former`, the last writer heard, in that role.
 
         The result is 0 unless this node has just won the next term by waiting out that writer's
-        lease. A writer that steps down can be succeeded sooner (`_watchdog_wait.py`)."""
+        lease. A writer that steps down can be succeeded sooner (`watchdog_wait.py`)."""
         term = self._stable_state.term
         is_transfer = self.transferred_from is not None and self.transferred_from[1] == term
         if self._followed is None or is_transfer or former in self._votes:

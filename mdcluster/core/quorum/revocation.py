@@ -10,7 +10,7 @@ from collections.abc import Container
 from mdcluster.core.model.changes import BindVoter
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.rules.cluster._votes import is_quorum
+from mdcluster.core.rules.cluster.votes import is_quorum
 
 
 def have_quorum(cluster: ClusterState, names: Container[str]) -> bool:

@@ -1,7 +1,7 @@
 """A node's persisted term, vote and entries, and the definition of a quorum.
 
 Terms and commit versions never decrease. Each new term, vote or entry emits its persist effect in
-the same step. A stored entry may be uncommitted (`leader/commit/commits.py`, `local/replica.py`).
+the same step. A stored entry may be uncommitted (`writer/commit/commits.py`, `local/replica.py`).
 """
 
 from collections import Counter

@@ -4,7 +4,7 @@
 * The last in-sync copy of any data is never failed or removed.
 * A spare starts recovering in the commit that vacates a role, or that ends a bitmap resync (the
   resync of the chunks that dead nodes left dirty). After an I/O error, it waits until the writer
-  has reached it (`_copies/returns.py`).
+  has reached it (`copies/returns.py`).
 * No recovery starts during a bitmap resync. The dead nodes' bits may then exist only in the
   writer's bitmap slot, which md clears as it recovers. `--pause` and `--readonly` also wait for
   that resync, because the state does not record where the bits are.
@@ -21,7 +21,6 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from mdcluster.core.model import changes
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState, SyncKind
 from mdcluster.core.model.cures import (
     DEVICE,
@@ -31,6 +30,7 @@ from mdcluster.core.model.cures import (
     start_arguments,
     stop_arguments,
 )
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import (
     MEMBERS_MAX,
@@ -42,11 +42,11 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.model.reasons import Code, Reason, prefixed
 from mdcluster.core.rules import re_add, site_loss, site_placement, snapshots
-from mdcluster.core.rules._copies import returns
-from mdcluster.core.rules._copies.older import with_way_back
-from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.adoption import adoption_problem, release_array, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, trust_bitmap
+from mdcluster.core.rules.copies import returns
+from mdcluster.core.rules.copies.older import with_way_back
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, to_member
 from mdcluster.core.rules.exclusive import keep_started_only_on_owners, nodes_to_stop
 from mdcluster.core.rules.forks import keep_other_half, resolves_fork
@@ -63,14 +63,7 @@ from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.replacement import promote_replacement, replacement_for
 from mdcluster.core.rules.reshape import compact_roles, complete_resize, set_raid_disks, set_size
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, SLOTS_MAX, validate
-from mdcluster.core.rules.sync import (
-    _scrubs,
-    _trust,
-    bad_sectors,
-    crash_repair,
-    mismatches,
-    unowned,
-)
+from mdcluster.core.rules.sync import bad_sectors, crash_repair, mismatches, scrubs, trust, unowned
 from mdcluster.core.rules.sync.operations import (
     begin_sync,
     cancel_scrub,
@@ -138,14 +131,14 @@ def apply_change(
         refusal = snapshots.snapshot_refusal(state, change, force)
         # Some changes interrupt an automatic repair. Outside a dry run, it has already stopped.
         interrupts = Policy.REFUSED_DURING_SYNC in policy_of(change)
-        idle = _scrubs.give_way(state) if interrupts else state
+        idle = scrubs.give_way(state) if interrupts else state
         result = refusal or _HANDLERS[type(change)](idle, change, context)
     if isinstance(result, str):
         return Refused(result)
     if result is state:
         return state
-    result = _scrubs.follow(state, _apply_consequences(result, level), change, level)
-    result = _trust.follow(state, result, change, level)
+    result = scrubs.follow(state, _apply_consequences(result, level), change, level)
+    result = trust.follow(state, result, change, level)
     if problems := validate(result):
         return Refused(f"{result.name}: {INVALID_STATE_MESSAGE}: {'; '.join(problems)}")
     return replace(result, updated_s=now_s) if now_s else result
@@ -770,10 +763,10 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _ChangeContext], ArrayState | s
     changes.Checkpoint: lambda state, change, _: note_checkpoint(state, change),
     changes.EndSync: lambda state, change, _: end_sync(state, change),
     changes.CancelScrub: lambda state, change, _: (
-        _scrubs.give_way(state) if change.background else cancel_scrub(state)
+        scrubs.give_way(state) if change.background else cancel_scrub(state)
     ),
-    changes.ResumeScrub: lambda state, *_: _scrubs.resume(state),
-    changes.SetCheckWindow: lambda state, change, _: _scrubs.set_window(state, change),
+    changes.ResumeScrub: lambda state, *_: scrubs.resume(state),
+    changes.SetCheckWindow: lambda state, change, _: scrubs.set_window(state, change),
     changes.MarkSyncStuck: _mark_sync_stuck,
     changes.BumpEventCount: lambda state, *_: state,
     changes.RestoreSuperblocks: _restore_superblocks,

@@ -8,7 +8,7 @@ from mdcluster.core.model.changes import CreateArray, NewMember
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ARRAYS_MAX, MEMBERS_MAX, DeviceId
 from mdcluster.core.model.reasons import Code, Reason, prefixed
-from mdcluster.core.rules._copies.erasing import protection
+from mdcluster.core.rules.copies.erasing import protection
 from mdcluster.core.rules.geometry import bitmap_pages_needed, has_redundancy, mirror_sets
 from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem

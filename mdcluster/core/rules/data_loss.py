@@ -1,4 +1,4 @@
-"""The data that a destructive command would lose. `_copies/` decides what may be overwritten."""
+"""The data that a destructive command would lose. `copies/` decides what may be overwritten."""
 
 from collections.abc import Container
 from dataclasses import replace
@@ -8,7 +8,7 @@ from mdcluster.core.model.changes import Change, ForgetArray, ReleaseArray, SetS
 from mdcluster.core.model.cures import mdcadm, size_option
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.rules._copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 

@@ -1,7 +1,7 @@
 """The policy for committing each kind of change: one row per class of `changes.Change`.
 
 A row says when a change may run and how it is recorded. `arrays.py` and `cluster/voters.py` compute
-the new state, and `leader/commit/round_planner.py` chooses the round before the commit.
+the new state, and `writer/commit/round_planner.py` chooses the round before the commit.
 """
 
 from collections.abc import Callable

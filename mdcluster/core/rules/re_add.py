@@ -13,14 +13,14 @@
 
 from dataclasses import replace
 
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules._copies import returns
-from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.copies import returns
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.geometry import needs_sync, ordered_mirror_sets, vacant_roles
 from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.snapshots import assignable_roles

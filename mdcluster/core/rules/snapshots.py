@@ -14,7 +14,7 @@ from mdcluster.core.model.cures import NODE, Hint, run_first
 from mdcluster.core.model.ids import NODES_MAX, ArrayId
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.reasons import Code, Reason, prefixed
-from mdcluster.core.rules._copies.records import trusted_number
+from mdcluster.core.rules.copies.records import trusted_number
 from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import needs_sync, vacant_roles
 from mdcluster.core.rules.hints import (

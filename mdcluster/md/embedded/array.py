@@ -26,16 +26,16 @@ from dataclasses import dataclass, replace
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.rules._copies.reads import Demotions
-from mdcluster.md.buffers import aligned_buffer, as_aligned, pooled_buffer
-from mdcluster.md.driver import UNREADABLE_SLOT_WARNING, DriverError
+from mdcluster.core.rules.copies.reads import Demotions
 from mdcluster.md.embedded.bad_sectors import BadSectors
 from mdcluster.md.embedded.bitmap import PAGE_BYTES, SlotBitmap
 from mdcluster.md.embedded.members import AttachedMember, BadSectorError, MemberSet
 from mdcluster.md.embedded.writes import WriteTracker
-from mdcluster.md.faults import IoPurpose
-from mdcluster.md.io_queue import IoGroup, IoRequest
+from mdcluster.md.io.buffers import aligned_buffer, as_aligned, pooled_buffer
+from mdcluster.md.io.faults import IoPurpose
+from mdcluster.md.io.queue import IoGroup, IoRequest
 from mdcluster.md.raid import Copy, Geometry, Piece, geometry_of
+from mdcluster.md.results import UNREADABLE_SLOT_WARNING, DriverError
 from mdcluster.md.salvage import has_poison, salvage
 from mdcluster.metadata.bitmap import union
 from mdcluster.metadata.bitmap_slot import has_header, strip_header

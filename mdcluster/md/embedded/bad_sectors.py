@@ -5,9 +5,9 @@ from contextlib import nullcontext, suppress
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.md.buffers import aligned_buffer
 from mdcluster.md.embedded.members import AttachedMember, BadSectorError, MemberSet
-from mdcluster.md.faults import IoPurpose
+from mdcluster.md.io.buffers import aligned_buffer
+from mdcluster.md.io.faults import IoPurpose
 from mdcluster.md.raid import Piece
 from mdcluster.md.salvage import PAGE_SECTORS, PartialRead
 from mdcluster.metadata.superblock import SECTOR

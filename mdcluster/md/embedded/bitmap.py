@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from mdcluster._tasks import start_monitor
 from mdcluster.metadata import bitmap as raw
+from mdcluster.scheduling.tasks import start_monitor
 
 PAGE_BYTES: Final = 4096
 

@@ -1,6 +1,6 @@
 """The embedded driver, which runs arrays in user space on image files or block devices.
 
-It has the semantics of `mdcluster.md._interface`, but needs neither root nor a kernel module. Each
+It has the semantics of `mdcluster.md.driver`, but needs neither root nor a kernel module. Each
 running array is served over NBD on the Unix socket `<nbd_dir>/<array name>.sock`.
 """
 
@@ -15,17 +15,26 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.rules._copies.reads import Demotions
+from mdcluster.core.rules.copies.reads import Demotions
 from mdcluster.formatting import plural
-from mdcluster.md._interface import BitsOnlyOnTargetsError, Listener
-from mdcluster.md._no_kernel import WithoutKernel
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.md.activity import ActivitySample, RequestCounts
-from mdcluster.md.driver import (
+from mdcluster.md.driver import BitsOnlyOnTargetsError, Listener
+from mdcluster.md.embedded.array import ArraySettings, EmbeddedArray
+from mdcluster.md.embedded.members import AttachedMember
+from mdcluster.md.embedded.nbd.protocol import NbdError
+from mdcluster.md.embedded.nbd.server import NbdServer
+from mdcluster.md.embedded.no_kernel import WithoutKernel
+from mdcluster.md.embedded.sync import BITMAP_SYNC_KINDS, SyncCopier, next_dirty
+from mdcluster.md.io.counters import IoCounters
+from mdcluster.md.io.faults import FaultInjector
+from mdcluster.md.io.member import IoSettings, MemberIo, TimedOutWrites
+from mdcluster.md.raid import GeometryError, geometry_of
+from mdcluster.md.results import (
     LAST_COPY_GONE_MESSAGE,
     ArrayBusyError,
     ArrayStatus,
@@ -33,15 +42,6 @@ from mdcluster.md.driver import (
     SourceCheck,
     SyncStep,
 )
-from mdcluster.md.embedded.array import ArraySettings, EmbeddedArray
-from mdcluster.md.embedded.members import AttachedMember
-from mdcluster.md.embedded.sync import BITMAP_SYNC_KINDS, SyncCopier, next_dirty
-from mdcluster.md.faults import FaultInjector
-from mdcluster.md.io_counters import IoCounters
-from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
-from mdcluster.md.nbd.protocol import NbdError
-from mdcluster.md.nbd.server import NbdServer
-from mdcluster.md.raid import GeometryError, geometry_of
 from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import GateCheck
 

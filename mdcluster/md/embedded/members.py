@@ -11,13 +11,13 @@ from mdcluster.core.model.array import Member as MemberEntry
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges
-from mdcluster.md.buffers import aligned_buffer
-from mdcluster.md.driver import DriverError, MemberLostError, MemberStatus
 from mdcluster.md.embedded.writes import WriteTracker
-from mdcluster.md.faults import IoPurpose
-from mdcluster.md.io_queue import RequestTimeoutError
-from mdcluster.md.member_io import ALIGN_MAX_BYTES, MemberIo
+from mdcluster.md.io.buffers import aligned_buffer
+from mdcluster.md.io.faults import IoPurpose
+from mdcluster.md.io.member import ALIGN_MAX_BYTES, MemberIo
+from mdcluster.md.io.queue import RequestTimeoutError
 from mdcluster.md.raid import Copy, Geometry
+from mdcluster.md.results import DriverError, MemberLostError, MemberStatus
 from mdcluster.md.salvage import MEDIUM_ERRORS
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import boottime_ms

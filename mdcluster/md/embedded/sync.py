@@ -19,19 +19,19 @@ from mdcluster.core.events import BlankSpace
 from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges, difference, union
-from mdcluster.core.rules._copies.permits import Permit
-from mdcluster.md._sector_sync import SectorSync
-from mdcluster.md._thin.blank import BlankFinder
-from mdcluster.md._thin.survey import Survey
-from mdcluster.md._thin.zeroes import has_gaps, parts_to_write
-from mdcluster.md.buffers import aligned_buffer, as_aligned, pooled_buffer
-from mdcluster.md.driver import DriverError, SyncStep
+from mdcluster.core.rules.copies.permits import Permit
 from mdcluster.md.embedded.array import EmbeddedArray
 from mdcluster.md.embedded.members import AttachedMember, BadSectorError
-from mdcluster.md.faults import IoPurpose
-from mdcluster.md.member_io import MemberIo
+from mdcluster.md.io.buffers import aligned_buffer, as_aligned, pooled_buffer
+from mdcluster.md.io.faults import IoPurpose
+from mdcluster.md.io.member import MemberIo
 from mdcluster.md.raid import Copy, Piece, differing_sectors
+from mdcluster.md.results import DriverError, SyncStep
 from mdcluster.md.scrub import Scrub
+from mdcluster.md.sector_sync import SectorSync
+from mdcluster.md.thin.blank import BlankFinder
+from mdcluster.md.thin.survey import Survey
+from mdcluster.md.thin.zeroes import has_gaps, parts_to_write
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import GateCheck
 

@@ -1,11 +1,11 @@
 """The life cycle of a kernel array: assembly, start, stop, and takeover from an earlier daemon.
 
-The methods run in worker threads that may hang, and `_driver/calls.py` says which can overlap.
+The methods run in worker threads that may hang, and `driver/calls.py` says which can overlap.
 The package's docstring lists the faults of md that remain.
 
 * The metadata type is "external:mdcluster", so md writes no superblock and blocks failed writes.
 * The order readonly, frozen, active is the only way to start without a resync. The array then stays
-  frozen, except during a sync that the cluster has requested (`sync.py`).
+  frozen, except during a sync that the cluster has requested (`operation.py`).
 * Since Linux 6.18, md accepts a bitmap only for a running array that is not frozen. During that
   step all writes are suspended, and no member that md could recover is attached.
 """
@@ -21,17 +21,14 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from mdcluster.blockdev import read_attribute
 from mdcluster.core.local.read_pinning import must_pin
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.rules._copies.reads import distrusted, passed_over
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.devnames import kernel_names
-from mdcluster.md.driver import ArrayBusyError, DriverError
-from mdcluster.md.kernel import _deletion, _helper, _syscalls
-from mdcluster.md.kernel._stale_marks import StaleMarks
-from mdcluster.md.kernel._steady import was_left_steady
+from mdcluster.core.rules.copies.reads import distrusted, passed_over
+from mdcluster.core.rules.copies.records import Copies
+from mdcluster.host.blockdev import read_attribute
+from mdcluster.host.devnames import kernel_names
+from mdcluster.md.kernel.device import deletion
 from mdcluster.md.kernel.device.array_device import (
     DEV,
     WRITE_BLOCKING_STATES,
@@ -46,6 +43,7 @@ from mdcluster.md.kernel.device.takeover_file import TakeoverFile
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
 from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePolicy, GatePosition
+from mdcluster.md.kernel.linux import helper, syscalls
 from mdcluster.md.kernel.linux.ioctl import MdDevice
 from mdcluster.md.kernel.linux.sysfs import SYS, ArrayDir, MemberDir, SysfsError, write_attribute
 from mdcluster.md.kernel.parts.admission import WriteAdmission, WritesBlockedError
@@ -59,8 +57,11 @@ from mdcluster.md.kernel.parts.read_only import set_faulty
 from mdcluster.md.kernel.parts.read_policy import ReadPolicy
 from mdcluster.md.kernel.parts.roles import MemberRoles
 from mdcluster.md.kernel.parts.shape import ArrayShape
+from mdcluster.md.kernel.parts.stale_marks import StaleMarks
+from mdcluster.md.kernel.parts.steady import was_left_steady
 from mdcluster.md.kernel.parts.suspended_ranges import SuspendedRanges
 from mdcluster.md.raid import geometry_of
+from mdcluster.md.results import ArrayBusyError, DriverError
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -191,7 +192,7 @@ class KernelArray:
 
     @property
     def _module_parameters(self) -> Path:
-        return self.md.root / _deletion.PARAMETERS
+        return self.md.root / deletion.PARAMETERS
 
     def _configure(self) -> None:
         state, put = self.md.state, self.md.dir.write
@@ -344,8 +345,8 @@ class KernelArray:
 
     @property
     def keeps_broken_flag_until_reboot(self) -> bool:
-        """Whether md keeps MD_BROKEN over a stop that is not made by `_deletion.py`."""
-        return read_attribute(self._module_parameters, _deletion.LEGACY) == "Y"
+        """Whether md keeps MD_BROKEN over a stop that is not made by `deletion.py`."""
+        return read_attribute(self._module_parameters, deletion.LEGACY) == "Y"
 
     def fail_all_io(self) -> bool:
         """Make all further I/O fail, so that programs can close the array. Return False until all
@@ -429,7 +430,7 @@ class KernelArray:
 
     def _is_open_exclusively(self) -> bool:
         try:
-            _helper.call(_syscalls.probe_exclusive, self.md.device_path)
+            helper.call(syscalls.probe_exclusive, self.md.device_path)
         except OSError:
             return True
         return False
@@ -439,12 +440,12 @@ class KernelArray:
         state only if it was made inactive first (md.c, md_clean and mddev_unlock)."""
         if not self.md.dir.exists():
             return
-        if not (self._module_parameters / _deletion.LEGACY).exists():
+        if not (self._module_parameters / deletion.LEGACY).exists():
             self.md.dir.write("array_state", "clear")
             return
-        delete = _deletion.may_be_broken(self.md.dir)
+        delete = deletion.may_be_broken(self.md.dir)
         self.md.dir.write("array_state", "inactive")
-        _deletion.clear(self.md.dir, self.md.root, self.takeover.path.parent, delete=delete)
+        deletion.clear(self.md.dir, self.md.root, self.takeover.path.parent, delete=delete)
 
     def inherit(self, notes: TakeoverFile) -> None:
         """Rebuild the driver's state of an array that is already running. Call `quiesce` next."""

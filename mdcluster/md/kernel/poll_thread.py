@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 from typing import Final, NamedTuple, Protocol
 
 from mdcluster.md.kernel.parts.read_errors import KMSG
-from mdcluster.workers import monotonic_ms
+from mdcluster.scheduling.workers import monotonic_ms
 
 POLL_MS: Final = 200
 """The time between two checks of an array whose changes md may not signal."""

@@ -11,13 +11,13 @@ from glob import iglob
 from itertools import islice
 from uuid import UUID
 
-from mdcluster.blockdev import DiskIdentity
 from mdcluster.config.settings import PARTITIONS
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.rules._copies.twins import Twin
+from mdcluster.core.rules.copies.twins import Twin
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery import disks
 from mdcluster.members.discovery.signatures import (
     describe_contents,

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from mdcluster._host.mounts import mounts_of
-from mdcluster.blockdev import is_error_gate, partitions_and_holders, read_attribute
+from mdcluster.host.blockdev import is_error_gate, partitions_and_holders, read_attribute
+from mdcluster.host.mounts import mounts_of
 
 DEV: Final = Path("/dev")
 PROC: Final = Path("/proc")

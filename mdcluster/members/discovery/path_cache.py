@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.files import read_bounded, write_synced
+from mdcluster.host.files import read_bounded, write_synced
 
 log = logging.getLogger(__name__)
 

@@ -15,14 +15,14 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 
-from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
-from mdcluster.members.discovery._scan_turns import ScanTurns
-from mdcluster.members.discovery._substitutes import Substitutes
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import DeviceScan, candidate_paths, scan_device
 from mdcluster.members.discovery.path_cache import load_path_cache, save_path_cache
+from mdcluster.members.discovery.scan_turns import ScanTurns
+from mdcluster.members.discovery.substitutes import Substitutes
 from mdcluster.members.errors import MembersError
-from mdcluster.workers import IoTimeoutError, Workers
+from mdcluster.scheduling.workers import IoTimeoutError, Workers
 
 
 @dataclass(frozen=True, slots=True)

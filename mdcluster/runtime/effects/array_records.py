@@ -21,15 +21,15 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
-from mdcluster.core._backoff import doubled
+from mdcluster.core.backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules._copies.reads import Demotions, passed_over
-from mdcluster.core.rules._copies.records import Copies
+from mdcluster.core.rules.copies.reads import Demotions, passed_over
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.errors import MdclusterError
-from mdcluster.md._interface import Driver
+from mdcluster.md.driver import Driver
 from mdcluster.runtime.effects.work_queues import Work
 from mdcluster.runtime.interfaces import Applier
 

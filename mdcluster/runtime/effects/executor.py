@@ -22,19 +22,19 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.md._interface import Driver
+from mdcluster.md.driver import Driver
 from mdcluster.md.scrub import SaveOverwritten
+from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.foreign_writes import ExpectedMetadata
-from mdcluster.members.members import MemberDisks
-from mdcluster.runtime.effects._copy_checks import CopyChecks
-from mdcluster.runtime.effects._executor.commits import CommitEffects
-from mdcluster.runtime.effects._executor.disks import DiskEffects
-from mdcluster.runtime.effects._executor.ownership import OwnershipGuard
-from mdcluster.runtime.effects._executor.runner import EventCallback, Handlers, Runner
-from mdcluster.runtime.effects._executor.suspensions import SuspensionEffects
-from mdcluster.runtime.effects._executor.syncs import SyncEffects
+from mdcluster.runtime.effects.commits import CommitEffects
+from mdcluster.runtime.effects.copy_checks import CopyChecks
+from mdcluster.runtime.effects.disks import DiskEffects
 from mdcluster.runtime.effects.header_poll import HeaderPoller
+from mdcluster.runtime.effects.ownership import OwnershipGuard
 from mdcluster.runtime.effects.reservations import MemberReservations
+from mdcluster.runtime.effects.runner import EventCallback, Handlers, Runner
+from mdcluster.runtime.effects.suspensions import SuspensionEffects
+from mdcluster.runtime.effects.syncs import SyncEffects
 from mdcluster.runtime.interfaces import Applier, Fencing
 
 

@@ -2,7 +2,7 @@
 
 Each node reads the members of the arrays that it runs, since md writes data without asking the
 writer. The writer also reads the members of all other arrays. Each read yields `Evidence`.
-`_poll_schedule.py` chooses the arrays. A disk that hangs delays only the report of its own array.
+`poll_schedule.py` chooses the arrays. A disk that hangs delays only the report of its own array.
 """
 
 import asyncio
@@ -13,12 +13,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from mdcluster._scheduler import PRIORITIES, Urgency, current_priority
-from mdcluster.blockdev import DiskIdentity
-from mdcluster.core.model._foreign_writes import ForeignWrite
+from mdcluster.core.model.foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules._copies.records import Evidence, Finding
-from mdcluster.md._interface import Driver
+from mdcluster.core.rules.copies.records import Evidence, Finding
+from mdcluster.host.blockdev import DiskIdentity
+from mdcluster.md.driver import Driver
 from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.errors import AdoptedByOtherClusterError, MembersError
@@ -29,10 +28,11 @@ from mdcluster.members.foreign_writes import (
 )
 from mdcluster.members.ownership import Ownership
 from mdcluster.metadata.errors import MetadataError
-from mdcluster.runtime._poll_schedule import PollSchedule
+from mdcluster.runtime.effects.poll_schedule import PollSchedule
 from mdcluster.runtime.health_samples import HealthSampler
+from mdcluster.scheduling.scheduler import PRIORITIES, Urgency, current_priority
+from mdcluster.scheduling.workers import IoTimeoutError, Workers
 from mdcluster.status.measurements import SuperblockProbe
-from mdcluster.workers import IoTimeoutError, Workers
 from mdcluster.write_gate import boottime_ms
 
 POLL_S: Final = 1.0

@@ -6,11 +6,11 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.ranges import difference
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.md._interface import Driver
-from mdcluster.md.driver import ArrayStatus, DriverError
+from mdcluster.md.driver import Driver
 from mdcluster.md.kernel.linux.page_cache import PageCaches
 from mdcluster.md.plan import BeforeRunHook, MissingMemberError, plan, run_steps
-from mdcluster.members.members import MemberDisks
+from mdcluster.md.results import ArrayStatus, DriverError
+from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.members.slots import slot_offset_sectors
 

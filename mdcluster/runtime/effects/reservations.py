@@ -12,10 +12,10 @@ from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.registrations import Registrations
+from mdcluster.fence.reservations.registrations import Registrations
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.registry import DeviceRegistry
-from mdcluster.runtime._poll_budget import PollBudget
+from mdcluster.runtime.poll_budget import PollBudget
 
 log = logging.getLogger(__name__)
 
@@ -52,7 +52,7 @@ class MemberReservations:
             return scan
         locked = scan.superblock is None and await self._registrations.is_locked_out(scan.path)
         # A key on a clone would make it pass for the member in a fence
-        # (`fence/_reservations/clones.py`).
+        # (`fence/reservations/clones.py`).
         opened = self._registry.disks_in_use().get(scan.device) if scan.device else None
         try:
             if locked or (member and opened in (None, scan.identity)):

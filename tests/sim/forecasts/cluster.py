@@ -5,11 +5,11 @@ from dataclasses import replace
 
 from mdcluster.core.effects import AllowServices, ControlServices
 from mdcluster.core.events import CarrierChanged, Prepared
-from mdcluster.core.model import _failover as model
+from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import SetExclusive, SetFailover, TransferWriter
 from mdcluster.core.model.ids import ZERO_VERSION
-from mdcluster.core.rules._forecast.facts import Provider
-from mdcluster.core.rules._standing import site_ranks
+from mdcluster.core.rules.forecast.facts import Provider
+from mdcluster.core.rules.standing import site_ranks
 from tests.sim.cores import node_core
 from tests.sim.error_gates import GatedArray, GatedShell
 from tests.sim.faults import SECOND_US

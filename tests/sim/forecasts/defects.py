@@ -4,13 +4,13 @@ from collections import defaultdict
 from dataclasses import replace
 
 from mdcluster.core.events import SelfChecked
-from mdcluster.core.model._failover import Mode, Readiness, Unfitness
 from mdcluster.core.model.changes import FailMember, MoveFailover, SetDrained, SetFailoverMode
+from mdcluster.core.model.failover import Mode, Readiness, Unfitness
 from mdcluster.core.model.ids import ZERO_VERSION
-from mdcluster.core.rules._failover import is_candidate
-from mdcluster.core.rules._forecast.accesses import Access
-from mdcluster.core.rules._forecast.conditions import checks_of
-from mdcluster.core.rules._forecast.facts import (
+from mdcluster.core.rules.failover.groups import is_candidate
+from mdcluster.core.rules.forecast.accesses import Access
+from mdcluster.core.rules.forecast.conditions import checks_of
+from mdcluster.core.rules.forecast.facts import (
     Difference,
     FenceDefect,
     FenceMethod,

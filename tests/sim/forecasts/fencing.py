@@ -4,8 +4,8 @@ from functools import partial
 from pathlib import Path
 
 from mdcluster.config.fencing import AgentSettings
-from mdcluster.core.rules._forecast.facts import Provider
-from mdcluster.fence.agent import AgentFence
+from mdcluster.core.rules.forecast.facts import Provider
+from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import RebootFence, WatchdogFence
 from mdcluster.fence.program import RunResult

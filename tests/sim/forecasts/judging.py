@@ -3,8 +3,8 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
-from mdcluster.core.rules._forecast.facts import Provider
-from mdcluster.core.rules._forecast.outcomes import LossKind, Obstacle, Verdict
+from mdcluster.core.rules.forecast.facts import Provider
+from mdcluster.core.rules.forecast.outcomes import LossKind, Obstacle, Verdict
 from tests.sim.forecasts.defects import KINDS
 from tests.sim.forecasts.trial import ANY, run_trial
 

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 
 from mdcluster.core.events import NodeSpec
-from mdcluster.core.rules._forecast.facts import Provider
+from mdcluster.core.rules.forecast.facts import Provider
 from mdcluster.core.timing import Timing
 
 SITES = ("east", "west", "north")

@@ -4,11 +4,11 @@ from dataclasses import dataclass
 from functools import partial
 from random import Random
 
-from mdcluster.core.rules._failover import group_of
-from mdcluster.core.rules._forecast import forecast as forecasting
-from mdcluster.core.rules._forecast.accesses import Access
-from mdcluster.core.rules._forecast.cables import VARIANTS
-from mdcluster.core.rules._forecast.outcomes import Loss, LossKind, Outcome
+from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.forecast import forecast as forecasting
+from mdcluster.core.rules.forecast.accesses import Access
+from mdcluster.core.rules.forecast.cables import VARIANTS
+from mdcluster.core.rules.forecast.outcomes import Loss, LossKind, Outcome
 from tests.sim.disks import EVERY_HOST
 from tests.sim.faults import SECOND_US
 from tests.sim.forecasts.cluster import WRITE_INTERVAL_US, Cluster

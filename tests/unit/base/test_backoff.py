@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from mdcluster.core._backoff import doubled
+from mdcluster.core.backoff import doubled
 
 ROOT = Path(__file__).parents[3]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mdcluster import blockdev
+from mdcluster.host import blockdev
 
 FILES = {
     "sda/device/wwid": "naa.6001",

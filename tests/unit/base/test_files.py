@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster import files
 from mdcluster.config.clusterips import load_cluster_file
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.identity import StateLock, load_or_create_identity
 from mdcluster.config.settings import load_settings
 from mdcluster.errors import MdclusterError
-from mdcluster.runtime.store import Store
+from mdcluster.host import files
+from mdcluster.runtime.journal.store import Store
 from mdcluster.tools.mdadm import mdadmconf
 
 

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster import blockdev
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.cures import cures_of
-from mdcluster.handlers._nvme_monitor import NvmeMonitor
+from mdcluster.handlers.nvme_monitor import NvmeMonitor
+from mdcluster.host import blockdev
 from mdcluster.md.kernel.linux.sysfs import MemberDir
 from mdcluster.status.wait_ages import with_cures
 from mdcluster.tools.render.causes import Cause, cause_lines

@@ -7,8 +7,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from mdcluster import _scheduler
-from mdcluster._scheduler import PRIORITIES, TURNS_MAX, Job, Priority, Routine, Scheduler, Urgency
+from mdcluster.scheduling import scheduler as scheduler_module
+from mdcluster.scheduling.scheduler import (
+    PRIORITIES,
+    TURNS_MAX,
+    Job,
+    Priority,
+    Routine,
+    Scheduler,
+    Urgency,
+)
 from tests.support.scheduling import one_turn
 from tests.unit.limits import LIMIT_S
 
@@ -65,7 +73,7 @@ def test_short_jobs_share_a_few_threads(monkeypatch):
 @pytest.mark.parametrize("cpu_share", [0, 1])
 def test_hung_disks_do_not_shut_out_a_healthy_one(monkeypatch, cpu_share):
     monkeypatch.setattr(time, "process_time", lambda: cpu_share * time.monotonic())
-    monkeypatch.setattr(_scheduler, "TURN_MAX_S", 10 * LIMIT_S)
+    monkeypatch.setattr(scheduler_module, "TURN_MAX_S", 10 * LIMIT_S)
     scheduler, go = Scheduler(), threading.Event()
     for call in (*[go.wait] * 3 * TURNS_MAX, go.set):
         scheduler.submit(Job(call, PRIORITIES[Urgency.WRITES]))
@@ -73,7 +81,7 @@ def test_hung_disks_do_not_shut_out_a_healthy_one(monkeypatch, cpu_share):
 
 
 def test_idle_threads_end(monkeypatch):
-    monkeypatch.setattr(_scheduler, "IDLE_S", 0.01)
+    monkeypatch.setattr(scheduler_module, "IDLE_S", 0.01)
     scheduler, ran = Scheduler(), SimpleQueue()
     for _ in range(2):  # New threads take the place of those that have ended.
         scheduler.submit(Job(lambda: ran.put(threading.current_thread()), Priority(Urgency.START)))

@@ -8,7 +8,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from mdcluster._host.threads import start_call, start_future
+from mdcluster.scheduling.threads import start_call, start_future
 from tests.unit.limits import LIMIT_S
 
 
@@ -82,7 +82,7 @@ def test_the_future_of_the_caller_gets_the_result():
 def test_hanging_calls_do_not_delay_the_exit():
     program = (
         "from threading import Event\n"
-        "from mdcluster._host.threads import start_call, start_future\n"
+        "from mdcluster.scheduling.threads import start_call, start_future\n"
         "start_call(Event().wait)\n"
         "start_future(Event().wait)\n"
     )

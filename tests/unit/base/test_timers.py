@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from mdcluster._timers import aligned_delay_s
+from mdcluster.scheduling.timers import aligned_delay_s
 
 
 @pytest.mark.parametrize("period_s", [0.5, 1.0, 2.0])

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from mdcluster._scheduler import PRIORITIES, Urgency, current_priority
-from mdcluster.workers import IoTimeoutError, Workers, reporting_thread_crashes
+from mdcluster.scheduling.scheduler import PRIORITIES, Urgency, current_priority
+from mdcluster.scheduling.workers import IoTimeoutError, Workers, reporting_thread_crashes
 from tests.support.scheduling import one_turn
 from tests.unit.limits import LIMIT_MS, LIMIT_S
 

@@ -5,7 +5,7 @@ import pytest
 from mdcluster.config.clusterips import load_cluster_file
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import parse_settings
-from mdcluster.daemon.sites import site_warnings
+from mdcluster.daemon.checks.sites import site_warnings
 
 TWO_SITES = "10.0.0.1 a site=east preferred\n10.0.0.2 b site=west\n"
 

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from mdcluster.core._watchdog_wait import spared_ms
 from mdcluster.core.timing import (
     CLOCK_TICK_MS,
     LEVEL_2_DEFAULTS,
@@ -22,6 +21,7 @@ from mdcluster.core.timing import (
     violations,
     vote_delay_ms,
 )
+from mdcluster.core.watchdog_wait import spared_ms
 from tests.timings import short_timing
 
 PPM = 1_000_000

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 
 ROOT = Path(__file__).parents[3]

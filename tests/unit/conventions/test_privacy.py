@@ -1,26 +1,26 @@
-"""No module imports another's private name. ruff's SLF001 checks only the use of attributes."""
+"""An underscore means that no other module uses a name. ruff's SLF001 checks only attributes."""
 
 import ast
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
+FILES = [x for top in ("mdcluster", "daemon", "tools") for x in (ROOT / top).rglob("*.py")]
 
 
 def private_imports(source):
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.ImportFrom) and node.module.startswith("mdcluster"):
-            package = Path(*node.module.split(".")[1:])
-            for name in (alias.name for alias in node.names if alias.name.startswith("_")):
-                places = (top / package / name for top in (ROOT, ROOT / "mdcluster"))
-                if not any(x.is_dir() or x.with_suffix(".py").exists() for x in places):
-                    yield name
+            yield from (alias.name for alias in node.names if alias.name.startswith("_"))
 
 
-def test_a_private_name_is_told_from_a_private_module():
-    assert [*private_imports("from mdcluster.md import _thin, _interface, _LIMIT")] == ["_LIMIT"]
+def test_a_private_import_is_found():
+    assert [*private_imports("from mdcluster.md.plan import plan, _LIMIT")] == ["_LIMIT"]
 
 
 def test_the_source_imports_no_private_name():
-    files = [x for top in ("mdcluster", "daemon", "tools") for x in (ROOT / top).rglob("*.py")]
-    ours = [file for file in files if file.parent.name != "compat"]
-    assert [(x, name) for x in ours for name in private_imports(x.read_text())] == []
+    assert [(x, name) for x in FILES for name in private_imports(x.read_text())] == []
+
+
+def test_no_path_begins_with_an_underscore():
+    parts = {part for file in FILES for part in file.relative_to(ROOT).parts}
+    assert {part for part in parts if part.startswith("_")} <= {"__init__.py", "__main__.py"}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mdcluster.core.leader.sync.phases import TRANSITIONS, SyncEvent, SyncPhase
+from mdcluster.core.writer.sync.phases import TRANSITIONS, SyncEvent, SyncPhase
 from tests.diagrams import MACHINES, PAGE, with_diagrams
 
 

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.core.config import NodeConfig
-from mdcluster.core.leader.auto_re_add import BAD_SECTOR_RE_ADD_DELAY_MS, ReAdder
 from mdcluster.core.model import changes as m
 from mdcluster.core.model.ids import CommitVersion, Incarnation
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.timing import Timing
+from mdcluster.core.writer.auto_re_add import BAD_SECTOR_RE_ADD_DELAY_MS, ReAdder
 
 DISKS = tuple(m.NewMember(f"d{n}", f"/dev/d{n}", 65536, 65536, n) for n in range(2))
 CREATE = m.CreateArray("r", "r", 1, 0, 0, 2, 65536, 2048, DISKS, True, 1)

@@ -6,9 +6,9 @@ import pytest
 
 from mdcluster.core.effects import ReadSlot
 from mdcluster.core.events import PeerDown, SlotRead, SuperblocksWritten
-from mdcluster.core.leader.commit import _blank_slots, _superblock_pacer
 from mdcluster.core.model.array import Member, MemberState
 from mdcluster.core.model.changes import EndIncarnation
+from mdcluster.core.writer.commit import blank_slots, superblock_pacer
 from tests.support import writer_world
 from tests.support.writer_world import INCARNATIONS, array, elected
 
@@ -25,9 +25,9 @@ def mirror(uuid):
 
 @pytest.fixture
 def world(monkeypatch):
-    monkeypatch.setattr(_superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
+    monkeypatch.setattr(superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
     monkeypatch.setattr(writer_world, "array", mirror)
-    world = elected(_blank_slots.READS_MAX + 2, level=7)
+    world = elected(blank_slots.READS_MAX + 2, level=7)
     world.node.reconfigure(may_lose_bits=lambda _: True)
     world.step(PeerDown(DEAD.node))
     world.run(world.now_ms + 4000)
@@ -56,14 +56,14 @@ def test_a_read_of_another_term_or_state_frees_nothing(world):
 
 
 def test_hung_reads_are_limited_and_hold_up_no_array(world):
-    world.run(world.now_ms + _blank_slots.SLOW_READ_MS + 500)
-    assert len(reads(world)) == _blank_slots.READS_MAX
+    world.run(world.now_ms + blank_slots.SLOW_READ_MS + 500)
+    assert len(reads(world)) == blank_slots.READS_MAX
     assert all(world.node.stable_state.array(key).slot_of(DEAD).dirty for key in world.arrays)
 
 
 def test_a_first_commit_is_not_skipped_amid_its_write_once_the_cluster_is_small(monkeypatch):
-    monkeypatch.setattr(_superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
-    world = writer_world.LargeWorld(_superblock_pacer.WRITES_MAX + 1, level=7)
+    monkeypatch.setattr(superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
+    world = writer_world.LargeWorld(superblock_pacer.WRITES_MAX + 1, level=7)
     step, held = world.step, []
     world.step = lambda ev: held.append(ev) if isinstance(ev, SuperblocksWritten) else step(ev)
     while not held:
@@ -93,7 +93,7 @@ def answer_reads(world, blank, dirty):
 
 
 def test_an_array_with_a_dirty_slot_overtakes_the_blank_ones(world, monkeypatch):
-    monkeypatch.setattr(_superblock_pacer, "WRITES_MAX", 1)
+    monkeypatch.setattr(superblock_pacer, "WRITES_MAX", 1)
     *blank, dirty = reads(world)[:4]
     held = answer_reads(world, blank, dirty)
     world.run(world.now_ms + 2000)
@@ -101,9 +101,9 @@ def test_an_array_with_a_dirty_slot_overtakes_the_blank_ones(world, monkeypatch)
 
 
 def test_blank_arrays_leave_the_disks_to_the_reads_unless_those_hang(world, monkeypatch):
-    monkeypatch.setattr(_blank_slots, "READS_MAX", 1)
+    monkeypatch.setattr(blank_slots, "READS_MAX", 1)
     *blank, dirty = reads(world)[:7]
     held = answer_reads(world, blank, dirty)
     assert [ev.array for ev in held] == [blank[0].array, dirty.array]
-    world.run(world.now_ms + _blank_slots.SLOW_READ_MS + 100)
+    world.run(world.now_ms + blank_slots.SLOW_READ_MS + 100)
     assert {ev.array for ev in held} >= {read.array for read in blank}

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.leader.sync.writer_choice import writers_for_urgent_sync
 from mdcluster.core.local.read_pinning import must_pin
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.core.model.features import required_level
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.rules.sync.crash_repair import may_start_crash_repair
+from mdcluster.core.writer.sync.writer_choice import writers_for_urgent_sync
 from mdcluster.md.open import _embedded_boot_id, kernel_boot_id, may_lose_bits
 from tests.unit.core.samples import (
     ARRAY,

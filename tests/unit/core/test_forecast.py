@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.events import NodeSpec
-from mdcluster.core.model import _failover as model
+from mdcluster.core.model import failover as model
 from mdcluster.core.model.cluster import ClusterState, FailedFence, Voter, Witness
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
-from mdcluster.core.rules._forecast.cables import VARIANTS, without_repeats
-from mdcluster.core.rules._forecast.facts import (
+from mdcluster.core.rules.forecast.cables import VARIANTS, without_repeats
+from mdcluster.core.rules.forecast.facts import (
     FACTS_EXPIRE_MS,
     FenceDefect,
     FenceMethod,
@@ -19,10 +19,10 @@ from mdcluster.core.rules._forecast.facts import (
     Provider,
     Situation,
 )
-from mdcluster.core.rules._forecast.forecast import double_losses, forecast, losses, planned_move
-from mdcluster.core.rules._forecast.outcomes import Cause, Loss, LossKind, Obstacle, Verdict
-from mdcluster.core.rules._forecast.promise import shortfalls
-from mdcluster.core.rules._forecast.queues import (
+from mdcluster.core.rules.forecast.forecast import double_losses, forecast, losses, planned_move
+from mdcluster.core.rules.forecast.outcomes import Cause, Loss, LossKind, Obstacle, Verdict
+from mdcluster.core.rules.forecast.promise import shortfalls
+from mdcluster.core.rules.forecast.queues import (
     FAILURE_PER_ARRAY_MS,
     NOTICEABLE_PAUSE_MS,
     TAKEOVER_PER_ARRAY_MS,

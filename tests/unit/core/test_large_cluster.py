@@ -5,8 +5,6 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.events import ClusteripsChanged, NodeSpec, Received, Tick, WitnessConfigured
-from mdcluster.core.leader.reconciler import Reconciler
-from mdcluster.core.leader.term import SUPERBLOCK_REFRESH_MS
 from mdcluster.core.messages import HeartbeatAck, RequestVote, UnblockWrites, Vote
 from mdcluster.core.model.changes import (
     AddVoter,
@@ -19,6 +17,8 @@ from mdcluster.core.model.ids import ARRAYS_MAX, CommitVersion
 from mdcluster.core.quorum import vote_parts
 from mdcluster.core.rules.cluster import capacity
 from mdcluster.core.rules.cluster.voters import forget_array
+from mdcluster.core.writer.reconciler import Reconciler
+from mdcluster.core.writer.term import SUPERBLOCK_REFRESH_MS
 from tests.support.writer_world import (
     CREATE,
     ELECTED_MS,

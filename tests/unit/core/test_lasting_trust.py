@@ -6,13 +6,13 @@ import pytest
 
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import Mismatch, SyncKind
-from mdcluster.core.rules._copies.reads import sync_sources
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.core.rules._copies.survivors import split_warning
 from mdcluster.core.rules.arrays import apply_change
+from mdcluster.core.rules.copies.reads import sync_sources
+from mdcluster.core.rules.copies.records import Copies
+from mdcluster.core.rules.copies.survivors import split_warning
 from mdcluster.core.rules.sync import mismatches
 from mdcluster.md.scrub import Scrub
-from mdcluster.status import _unfinished
+from mdcluster.status import unfinished
 from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, device
 
@@ -63,7 +63,7 @@ def after(*steps, count=2):
 def test_the_source_after_a_check_has_replaced_the_repair(steps, source):
     state = after(TRUST, *INTERRUPT, CHECK, *steps)
     assert sync_sources(state) == {device(source)}
-    assert any("stays trusted" in x.reason for x in _unfinished.waits(state)) == bool(source)
+    assert any("stays trusted" in x.reason for x in unfinished.waits(state)) == bool(source)
 
 
 def test_level_7_stores_no_lasting_trust():

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from mdcluster.core.leader.term import SUPERBLOCK_REFRESH_MS
+from mdcluster.core.writer.term import SUPERBLOCK_REFRESH_MS
 from tests.support.writer_world import ARRAYS, INCARNATIONS, World
 
 

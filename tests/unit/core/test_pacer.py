@@ -2,8 +2,8 @@
 
 from mdcluster.core.config import NodeConfig
 from mdcluster.core.env import Env
-from mdcluster.core.leader._pacer import COUNTS_FOR_MS, Pacer
 from mdcluster.core.timing import Timing
+from mdcluster.core.writer.pacer import COUNTS_FOR_MS, Pacer
 from tests.support.writer_world import ARRAYS, INCARNATIONS
 
 

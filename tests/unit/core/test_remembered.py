@@ -1,10 +1,10 @@
 """The limits of the failures that the cluster entry remembers."""
 
-from mdcluster.core.model._failover import DETAIL_BYTES_MAX, FailoverConfig, Group, Services, Volume
 from mdcluster.core.model.changes import ClearFailures, RecordFence
 from mdcluster.core.model.cluster import ClusterState, FailedFence, Voter
-from mdcluster.core.rules import _remembered
-from mdcluster.core.rules._failover import clipped
+from mdcluster.core.model.failover import DETAIL_BYTES_MAX, FailoverConfig, Group, Services, Volume
+from mdcluster.core.rules.failover import remembered
+from mdcluster.core.rules.failover.groups import clipped
 
 GROUP = Group(FailoverConfig(Services((Volume("r"),))))
 
@@ -12,10 +12,10 @@ GROUP = Group(FailoverConfig(Services((Volume("r"),))))
 def test_many_failed_starts_lose_old_details_but_no_node():
     group = GROUP
     for node in "abcdefa":
-        group = _remembered.with_failed_start(group, node, node * 999)
+        group = remembered.with_failed_start(group, node, node * 999)
     assert [one.node for one in group.failed_starts] == [*"bcdefa"]
     details = [one.detail for one in group.failed_starts]
-    assert details == [_remembered.NO_DETAIL] * 2 + [clipped(node * 999) for node in "defa"]
+    assert details == [remembered.NO_DETAIL] * 2 + [clipped(node * 999) for node in "defa"]
 
 
 def test_a_long_detail_is_cut_between_words():
@@ -34,5 +34,5 @@ def test_a_success_of_one_method_keeps_the_failure_of_another():
         RecordFence("a", "reservation", ""),
         ClearFailures("b"),
     ):
-        cluster = _remembered.change_failures(cluster, change)
+        cluster = remembered.change_failures(cluster, change)
     assert cluster.failed_fences == (FailedFence("a", "agent", "second"),)

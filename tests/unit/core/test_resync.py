@@ -17,8 +17,6 @@ from mdcluster.core.effects import (
 from mdcluster.core.effects import Send as SendEffect
 from mdcluster.core.env import Env
 from mdcluster.core.events import BitsSet, SlotZeroed, SyncReached, SyncStopped
-from mdcluster.core.leader.sync.job import STUCK_AFTER_FAILURES, STUCK_RETRY_MS, SyncJob
-from mdcluster.core.leader.sync.windows import resume_point
 from mdcluster.core.messages import SuspendedRangeReport, SuspendRange, SuspendRangeAck
 from mdcluster.core.model.array import ArrayState, RepairPolicy, SyncKind, SyncLimits
 from mdcluster.core.model.changes import (
@@ -33,6 +31,8 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.timing import Timing
+from mdcluster.core.writer.sync.job import STUCK_AFTER_FAILURES, STUCK_RETRY_MS, SyncJob
+from mdcluster.core.writer.sync.windows import resume_point
 from tests.unit.core.samples import (
     ARRAY,
     MIB_SECTORS,

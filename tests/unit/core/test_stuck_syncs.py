@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.core.leader.sync._stuck import HELD_MAX_MS, StuckSyncs
-from mdcluster.core.leader.sync.writer_choice import due_sync
 from mdcluster.core.model.array import MemberState
+from mdcluster.core.writer.sync.stuck import HELD_MAX_MS, StuckSyncs
+from mdcluster.core.writer.sync.writer_choice import due_sync
 from tests.support.largest_array import array, members
 
 IDLE = replace(

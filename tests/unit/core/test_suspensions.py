@@ -9,13 +9,13 @@ from mdcluster.core.effects import Send as SendEffect
 from mdcluster.core.effects import SetSuspendedRange
 from mdcluster.core.env import Env
 from mdcluster.core.events import RangeSuspended
-from mdcluster.core.leader.sync.windows import resume_point
 from mdcluster.core.local.suspensions import FAILURE_PENDING, Suspensions, pack_request_serial
 from mdcluster.core.messages import SuspendedRangeReport, SuspendRange, SuspendRangeAck
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.changes import Checkpoint, EndSync, StopArray
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.timing import Timing
+from mdcluster.core.writer.sync.windows import resume_point
 from tests.unit.core.samples import (
     ARRAY,
     MIB_SECTORS,

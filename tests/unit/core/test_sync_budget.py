@@ -1,7 +1,7 @@
 """The order in which syncs get their turns, and the total speed limit."""
 
-from mdcluster.core.leader.sync.budget import Contender, TotalRate, assign_turns
 from mdcluster.core.model.cluster import SyncBudget
+from mdcluster.core.writer.sync.budget import Contender, TotalRate, assign_turns
 
 
 def contender(name, rank, *, has_turn=False):

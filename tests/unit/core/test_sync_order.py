@@ -3,9 +3,9 @@
 from random import Random
 from types import SimpleNamespace
 
-from mdcluster.core.leader.sync.writer_choice import writers_for_urgent_sync
 from mdcluster.core.model.array import ActiveSync, SyncKind
 from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.writer.sync.writer_choice import writers_for_urgent_sync
 
 
 def syncing(kind, nodes):

@@ -10,15 +10,15 @@ from hypothesis import strategies as st
 
 from mdcluster.core.config import NodeConfig
 from mdcluster.core.env import Env
-from mdcluster.core.leader.sync.windows import (
+from mdcluster.core.local.activity import WriteActivity
+from mdcluster.core.model.array import ArrayState, SyncLimits
+from mdcluster.core.timing import Timing
+from mdcluster.core.writer.sync.windows import (
     WindowPacer,
     min_duration_ms,
     next_window_size,
     window_end,
 )
-from mdcluster.core.local.activity import WriteActivity
-from mdcluster.core.model.array import ArrayState, SyncLimits
-from mdcluster.core.timing import Timing
 from tests.unit.core.samples import MIB_SECTORS, N1, running_array
 
 

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.daemon._carrier import has_carrier
-from mdcluster.daemon._failover.network import Assignment
+from mdcluster.daemon.monitors.carrier import has_carrier
+from mdcluster.failover.host.network import Assignment
 
 LOWER = {"br0": ("bond0", "tap0"), "bond0": ("eth0", "eth1"), "br1": ("tap0",)}
 NAMES = ("br0", "br1", "bond0", "eth0", "eth1", "eth2", "tap0")

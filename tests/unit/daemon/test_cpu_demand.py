@@ -2,7 +2,7 @@
 
 import pytest
 
-from mdcluster.daemon._cpu_demand import CpuTicks, read_ticks
+from mdcluster.daemon.monitors.cpu_demand import CpuTicks, read_ticks
 
 
 @pytest.mark.parametrize(

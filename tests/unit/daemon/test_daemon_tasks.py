@@ -8,11 +8,11 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from mdcluster import _tasks
-from mdcluster._tasks import Kind, every, start_job, start_monitor, start_vital
 from mdcluster.control.arrays import Health
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.daemon import _carrier, _cpu_demand
+from mdcluster.daemon.monitors import carrier, cpu_demand
+from mdcluster.scheduling import tasks as supervisor
+from mdcluster.scheduling.tasks import Kind, every, start_job, start_monitor, start_vital
 from tests.support.assembled_daemon import DRIVERS, assembled_daemon, daemon_source
 from tests.timings import TIMEOUT_S
 from tests.unit.md.driver_suite import wait_until
@@ -20,29 +20,29 @@ from tests.unit.md.driver_suite import wait_until
 AWAITED = "its starter waits for it, and gets its exception"
 CONNECTION = "it serves one request or connection, and handles its own errors"
 STARTED_WITHOUT_HELPER = {
-    "daemon/_failover/agent.py:_spawn": "the agent is another process, which ends after a crash",
-    "daemon/_failover/batches.py:__init__": AWAITED,
-    "daemon/_failover/file_system_watch.py:check": "it is one probe in the agent's process",
-    "daemon/_failover/change.py:change": AWAITED,
-    "daemon/_failover/run.py:work": AWAITED,
-    "daemon/_failover/transients.py:_snapshots": AWAITED,
-    "daemon/_forecast/finder.py:renew": "it only waits, and ends with its starter",
-    "daemon/_forecast/periodic.py:start": "it logs its crash, and the forecast becomes unknown",
-    "daemon/_guests/part.py:stop": AWAITED,
+    "mdcluster/failover/agent/agent.py:_spawn": "the agent's own process ends after a crash",
+    "mdcluster/failover/host/batches.py:__init__": AWAITED,
+    "mdcluster/failover/parts/file_system_watch.py:check": "it is one probe in the agent's process",
+    "mdcluster/failover/agent/change.py:change": AWAITED,
+    "mdcluster/failover/agent/run.py:work": AWAITED,
+    "mdcluster/failover/agent/transients.py:_snapshots": AWAITED,
+    "daemon/trials/finder.py:renew": "it only waits, and ends with its starter",
+    "daemon/trials/periodic.py:start": "it logs its crash, and the forecast becomes unknown",
+    "mdcluster/failover/guests/part.py:stop": AWAITED,
     "daemon/service.py:_until_stopped": "it only waits for an event",
     "mdcluster/control/server.py:_answer": "it sends the keepalives of one request",
     "mdcluster/control/server.py:_receive": CONNECTION,
     "mdcluster/control/server.py:serve": CONNECTION,
-    "daemon/_failover/commands.py:__aenter__": AWAITED,
-    "daemon/_guests/sending.py:run": AWAITED,
+    "mdcluster/failover/host/commands.py:__aenter__": AWAITED,
+    "mdcluster/failover/guests/sending.py:run": AWAITED,
     "mdcluster/fence/chain.py:fence": AWAITED,
-    "mdcluster/fence/registrations.py:preempted_member": AWAITED,
+    "mdcluster/fence/reservations/registrations.py:preempted_member": AWAITED,
     "mdcluster/handlers/proposals.py:propose": AWAITED,
     "mdcluster/md/embedded/sync.py:copy_up_to": AWAITED,
-    "mdcluster/md/kernel/_driver/holds.py:hold_all": AWAITED,
-    "mdcluster/md/nbd/server.py:_read_requests": CONNECTION,
-    "mdcluster/md/nbd/server.py:_start_connection": CONNECTION,
-    "mdcluster/md/nbd/server.py:run": AWAITED,
+    "mdcluster/md/kernel/driver/holds.py:hold_all": AWAITED,
+    "mdcluster/md/embedded/nbd/server.py:_read_requests": CONNECTION,
+    "mdcluster/md/embedded/nbd/server.py:_start_connection": CONNECTION,
+    "mdcluster/md/embedded/nbd/server.py:run": AWAITED,
     "mdcluster/metrics/server.py:_accept": CONNECTION,
     "mdcluster/runtime/effects/header_poll.py:poll": AWAITED,
     "mdcluster/runtime/effects/work_queues.py:put": "a crash of queued work stops the node",
@@ -69,8 +69,8 @@ def task_starters(node, function=""):
 
 def test_the_source_starts_lasting_tasks_only_through_the_helper():
     found = {f"{path}:{name}" for path, tree in daemon_source() for name in task_starters(tree)}
-    assert found - {"mdcluster/_tasks.py:_start"} == STARTED_WITHOUT_HELPER.keys(), (
-        "start a task with mdcluster/_tasks.py, or list here who sees its exception"
+    assert found - {"mdcluster/scheduling/tasks.py:_start"} == STARTED_WITHOUT_HELPER.keys(), (
+        "start a task with mdcluster/scheduling/tasks.py, or list here who sees its exception"
     )
 
 
@@ -110,18 +110,18 @@ async def breakable_daemon(base, driver):
     loop.set_task_factory(lambda _, work, **more: asyncio.Task(Breakable(work), **more))
 
     def unsupervised():
-        tasks = asyncio.all_tasks() - before - {daemon.running, *_tasks.supervised_tasks()}
+        tasks = asyncio.all_tasks() - before - {daemon.running, *supervisor.supervised_tasks()}
         named = ((task.get_coro().inner.__qualname__, task) for task in tasks)
         return [(name, task) for name, task in named if name != "Event.wait"]
 
     def has_settled():
-        has_jobs = Kind.JOB in _tasks.supervised_tasks().values()
+        has_jobs = Kind.JOB in supervisor.supervised_tasks().values()
         return not has_jobs and [name for name, _ in unsupervised()] == [HEADER_POLL]
 
     try:
         async with assembled_daemon(base, driver) as daemon:
             await wait_until(has_settled)  # A lasting task without the helper ends the test here.
-            kinds = _tasks.supervised_tasks()
+            kinds = supervisor.supervised_tasks()
             monitors = [task for task in kinds if kinds[task] is Kind.MONITOR]
             vital = {task.get_name(): task for task in kinds if kinds[task] is Kind.VITAL}
             yield daemon, monitors, vital | dict(unsupervised())
@@ -135,8 +135,8 @@ def is_logged(caplog, error):
 
 @pytest.fixture
 def quick_restarts(monkeypatch):
-    monkeypatch.setattr(_tasks, "RESTART_MIN_S", 0)
-    monkeypatch.setattr(_tasks, "RECOVERED_AFTER_S", 10 * TIMEOUT_S)
+    monkeypatch.setattr(supervisor, "RESTART_MIN_S", 0)
+    monkeypatch.setattr(supervisor, "RECOVERED_AFTER_S", 10 * TIMEOUT_S)
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
@@ -160,18 +160,18 @@ async def test_each_monitor_is_restarted_and_shown(
     async with breakable_daemon(tmp_path / "d", driver) as (daemon, monitors, _):
         assert {"health monitor", "mesh dialling"} < {task.get_name() for task in monitors}
         for task in monitors:
-            monkeypatch.setattr(_tasks, "RECOVERED_AFTER_S", 10 * TIMEOUT_S)
+            monkeypatch.setattr(supervisor, "RECOVERED_AFTER_S", 10 * TIMEOUT_S)
             await crash_once(task)
             assert not await reported()
             await crash_once(task)
             assert (await reported()).endswith(f"keeps crashing: {task.get_name()}")
-            monkeypatch.setattr(_tasks, "RECOVERED_AFTER_S", 0)
+            monkeypatch.setattr(supervisor, "RECOVERED_AFTER_S", 0)
             await crash_once(task)
-            await wait_until(lambda: not _tasks.failing_monitors())
+            await wait_until(lambda: not supervisor.failing_monitors())
             assert not await reported()
         assert not any(task.done() for task in monitors)
     assert daemon.running.result() is None
-    await wait_until(lambda: not _tasks.supervised_tasks())
+    await wait_until(lambda: not supervisor.supervised_tasks())
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
@@ -212,16 +212,16 @@ async def test_the_pause_before_a_restart_doubles_up_to_a_limit(monkeypatch, wor
     task = start_monitor("m", work)
     await asyncio.wait_for(enough.wait(), TIMEOUT_S)
     assert pauses_s == [1, 2, 4, 8, 16, 32, 60, 60]
-    assert _tasks.failing_monitors() == ["m"]
+    assert supervisor.failing_monitors() == ["m"]
     task.cancel()
     await asyncio.wait([task])
-    assert _tasks.failing_monitors() == []
+    assert supervisor.failing_monitors() == []
 
 
 @pytest.mark.parametrize("work", [fail, await_cancelled_future])
 async def test_only_a_vital_task_stops_the_node_but_each_crash_is_logged(caplog, work):
     faults = []
-    with _tasks.reporting_task_crashes(faults.append):
+    with supervisor.reporting_task_crashes(faults.append):
         await asyncio.wait([start_job("j", work())])
         assert not faults
         await asyncio.wait([start_vital("v", work())])
@@ -231,7 +231,7 @@ async def test_only_a_vital_task_stops_the_node_but_each_crash_is_logged(caplog,
 
 async def test_a_task_that_returns_or_is_cancelled_has_not_crashed(caplog):
     faults = []
-    with _tasks.reporting_task_crashes(faults.append):
+    with supervisor.reporting_task_crashes(faults.append):
         ended = start_monitor("m", lambda: asyncio.sleep(0)), start_vital("v", asyncio.sleep(0))
         waiting = start_monitor("m", asyncio.Event().wait), start_vital("v", asyncio.Event().wait())
         await asyncio.wait(ended)
@@ -260,10 +260,10 @@ async def test_a_periodic_loop_asks_for_each_pause(monkeypatch, at_once, expecte
 
 async def test_a_crashed_carrier_monitor_does_not_leave_the_link_down(monkeypatch):
     reports = []
-    monkeypatch.setattr(_carrier, "has_carrier", lambda *_: False)
-    monkeypatch.setattr(_carrier, "_until_changed", lambda _: fail())
+    monkeypatch.setattr(carrier, "has_carrier", lambda *_: False)
+    monkeypatch.setattr(carrier, "_until_changed", lambda _: fail())
     with pytest.raises(InjectedError):
-        await _carrier.report_carrier(["127.0.0.1"], reports.append)
+        await carrier.report_carrier(["127.0.0.1"], reports.append)
     assert [report.has_carrier for report in reports] == [False, True]
 
 
@@ -275,9 +275,9 @@ async def test_a_crashed_cpu_monitor_does_not_leave_syncs_throttled(monkeypatch)
             return True
 
     reports = []
-    monkeypatch.setattr(_cpu_demand, "SMALL_HOST_CPUS", 1 << 20)
-    monkeypatch.setattr(_cpu_demand, "SAMPLE_INTERVAL_S", 0.001)
-    monkeypatch.setattr(_cpu_demand, "read_ticks", Busy)
+    monkeypatch.setattr(cpu_demand, "SMALL_HOST_CPUS", 1 << 20)
+    monkeypatch.setattr(cpu_demand, "SAMPLE_INTERVAL_S", 0.001)
+    monkeypatch.setattr(cpu_demand, "read_ticks", Busy)
     with pytest.raises(InjectedError):
-        await _cpu_demand.watch_cpu_demand(reports.append)
+        await cpu_demand.watch_cpu_demand(reports.append)
     assert reports == [True, False]

@@ -23,8 +23,8 @@ from dataclasses import dataclass
 from functools import cache, reduce
 
 from mdcluster.daemon import startup
-from mdcluster.md.kernel.driver import KernelDriver
-from mdcluster.members.members import MemberDisks
+from mdcluster.md.kernel.driver.driver import KernelDriver
+from mdcluster.members.disks.member_disks import MemberDisks
 from tests.support.assembled_daemon import DRIVERS, assembled_daemon, daemon_source
 
 NEVER_PASSED = {

@@ -3,7 +3,7 @@
 import subprocess
 
 from mdcluster import hostfiles
-from mdcluster.daemon.provision.system import watchdog_users
+from mdcluster.daemon.host_changes import watchdog_users
 from mdcluster.members.discovery.disks import list_partitions
 
 

@@ -20,18 +20,18 @@ from mdcluster.config.settings import DriverSettings, Paths, Settings
 from mdcluster.daemon import service, startup
 from mdcluster.daemon.live_config import DaemonConfig
 from mdcluster.daemon.peers import Peers, renamed_or_moved_peers
-from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.daemon.service import Service
-from mdcluster.md.driver import DriverError
+from mdcluster.host.sdnotify import SystemdNotifier
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.open import OpenedDriver
+from mdcluster.md.results import DriverError
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.mesh.roster import LinkState, PeerSpec
 from mdcluster.metadata.device import DeviceWriter
 from mdcluster.runtime import effect_queue, observe
+from mdcluster.runtime.journal.store import Record, Store
 from mdcluster.runtime.loop import Runtime
-from mdcluster.runtime.store import Record, Store
 from tests.cluster.harness import free_ports
 from tests.unit.limits import LIMIT_S
 from tests.unit.mesh.kit import hello

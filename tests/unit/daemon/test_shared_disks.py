@@ -3,7 +3,7 @@
 from pathlib import Path
 from unittest.mock import Mock
 
-from mdcluster.daemon import shared_disks
+from mdcluster.daemon.monitors import shared_disks
 
 
 def test_partitions_and_volumes_share_their_disk_but_members_of_one_array_do_not_count(

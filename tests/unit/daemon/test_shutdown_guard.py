@@ -8,11 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.daemon._shutdown_guard import guard
-from mdcluster.daemon._shutdown_guard import host as host_module
-from mdcluster.daemon._shutdown_guard.deadline import count_down, start_deadline
-from mdcluster.daemon._shutdown_guard.host import Host
-from mdcluster.md.kernel._abandon import ForcedIoFailure
+from mdcluster.daemon.shutdown_guard import guard
+from mdcluster.daemon.shutdown_guard.deadline import count_down, start_deadline
+from mdcluster.host import access as host_module
+from mdcluster.host.access import Host
+from mdcluster.md.kernel.abandon import ForcedIoFailure
 
 MOUNTS = r"""1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw
 2 1 254:17 / /srv/my\040data rw - xfs /dev/mapper/volume rw

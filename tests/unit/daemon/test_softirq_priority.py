@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from mdcluster.daemon._softirq_priority import LOAN_S, PriorityLoan, find_ksoftirqd
+from mdcluster.daemon.softirq_priority import LOAN_S, PriorityLoan, find_ksoftirqd
 
 NORMAL, LENT, TUNED = (os.SCHED_OTHER, 0), (os.SCHED_RR, 2), (os.SCHED_FIFO, 50)
 

@@ -9,16 +9,16 @@ from uuid import uuid4
 
 import pytest
 
-from mdcluster.control._storage_test import Op, StorageTestError, Target
 from mdcluster.control.json_records import to_json
-from mdcluster.daemon._storage_test import keys, load, marked, survey, worker
-from mdcluster.daemon._storage_test.context import Context
-from mdcluster.daemon._storage_test.worker import Worker
+from mdcluster.control.storage_test import Op, StorageTestError, Target
+from mdcluster.daemon.storage_test import keys, load, marked, survey, worker
+from mdcluster.daemon.storage_test.context import Context
+from mdcluster.daemon.storage_test.worker import Worker
 from mdcluster.tools import mdcadm
-from mdcluster.tools._storage_test.checks import LunChecks
-from mdcluster.tools._storage_test.nodes import Nodes
-from mdcluster.tools._storage_test.report import LunReport, Report, Verdict
 from mdcluster.tools.cli import grammar
+from mdcluster.tools.storage_test.checks import LunChecks
+from mdcluster.tools.storage_test.nodes import Nodes
+from mdcluster.tools.storage_test.report import LunReport, Report, Verdict
 from tests.support.fake_san import Disk, FakeLun
 from tests.unit.members import kit as disks
 from tests.unit.tools import schemas
@@ -116,7 +116,7 @@ def test_a_path_to_another_disk_ends_the_checks(rig, monkeypatch):
 
 
 def test_a_map_that_omits_fresh_data_fails(rig, monkeypatch):
-    monkeypatch.setattr("mdcluster.md._thin.survey._file_extents", lambda *_: [(SIZE, True)])
+    monkeypatch.setattr("mdcluster.md.thin.survey._file_extents", lambda *_: [(SIZE, True)])
     assert "skip_blank" in rig.failures(rig.mark())["thin"]
 
 

@@ -7,13 +7,14 @@ import pytest
 
 from mdcluster.config.errors import SettingsError
 from mdcluster.config.settings import parse_settings
-from mdcluster.core.model._failover import Action
-from mdcluster.daemon._failover import agent, network
-from mdcluster.daemon._failover.check import host_problems
-from mdcluster.daemon._failover.commands import Commands
-from mdcluster.daemon._failover.names import mount_unit_name, spec_problems
-from mdcluster.daemon._failover.records import HostSetup, Spec, Volume
-from mdcluster.daemon.checks._advice import takeover_advice
+from mdcluster.core.model.failover import Action
+from mdcluster.daemon.checks.advice import takeover_advice
+from mdcluster.failover.agent import agent
+from mdcluster.failover.agent.check import host_problems
+from mdcluster.failover.host import network
+from mdcluster.failover.host.commands import Commands
+from mdcluster.failover.model.names import mount_unit_name, spec_problems
+from mdcluster.failover.model.records import HostSetup, Spec, Volume
 from tests.support.failover_host import MOUNT_LINE, FakeHost
 from tests.support.failover_rig import PROGRAMS, SPEC, STOP_STEPS, SYSTEMD, running_rig, until
 

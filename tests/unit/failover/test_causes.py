@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from mdcluster.core.rules._failover import clipped
-from mdcluster.daemon._failover import causes
-from mdcluster.daemon._failover.commands import Outcome
-from mdcluster.daemon._failover.layers import VolumeGroup
-from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.stack import Devices
+from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.failover.host import causes
+from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.host.stack import Devices
+from mdcluster.failover.parts.layers import VolumeGroup
+from mdcluster.failover.parts.part import PartError
 from tests.support.failover_host import FakeHost
 from tests.support.mapper_host import UNIT, MapperHost
 

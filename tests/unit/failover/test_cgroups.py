@@ -2,7 +2,7 @@
 
 import pytest
 
-from mdcluster.daemon._failover.cgroups import Cgroups
+from mdcluster.failover.host.cgroups import Cgroups
 from tests.support.failover_host import DB_GROUP, FakeHost
 
 FORKED, EXECUTED = 0x400040, 0x400100

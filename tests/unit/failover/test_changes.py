@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.model._failover import Action
-from mdcluster.daemon._failover import change
-from mdcluster.daemon._failover.commands import Outcome
-from mdcluster.daemon._failover.mount_order import in_order
-from mdcluster.daemon._failover.mounts import BindMount
-from mdcluster.daemon._failover.records import Job, Progress, Spec, Volume
+from mdcluster.core.model.failover import Action
+from mdcluster.failover.agent import change
+from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.model.mount_order import in_order
+from mdcluster.failover.model.records import Job, Progress, Spec, Volume
+from mdcluster.failover.parts.mounts import BindMount
 from tests.support.failover_host import MOUNT_LINE
 from tests.support.failover_rig import PROGRAMS, SPEC, running_rig, until
 

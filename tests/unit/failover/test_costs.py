@@ -8,12 +8,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.core.model._failover import Action
-from mdcluster.daemon._failover import agent, run, systemd
-from mdcluster.daemon._failover.batches import Batches
-from mdcluster.daemon._failover.check import host_problems
-from mdcluster.daemon._failover.records import Job, Mailbox, Plan, Progress, Spec, Volume
-from mdcluster.daemon._failover.units import Units
+from mdcluster.core.model.failover import Action
+from mdcluster.failover.agent import agent, run
+from mdcluster.failover.agent.check import host_problems
+from mdcluster.failover.host import systemd
+from mdcluster.failover.host.batches import Batches
+from mdcluster.failover.model.records import Job, Mailbox, Plan, Progress, Spec, Volume
+from mdcluster.failover.parts.units import Units
 from tests.support.failover_host import FakeHost
 from tests.support.failover_rig import PROGRAMS, SYSTEMD, running_rig, until
 

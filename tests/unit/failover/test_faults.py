@@ -8,12 +8,14 @@ from ipaddress import ip_address, ip_interface
 
 import pytest
 
-from mdcluster.core.model._failover import Action, Group, ServiceStatus
-from mdcluster.core.rules._failover_policy import with_status
-from mdcluster.daemon._failover import address, address_probe, agent, link_watch, run, users
-from mdcluster.daemon._failover.commands import Commands
-from mdcluster.daemon._failover.network import Assignment
-from mdcluster.daemon._failover.records import Job, Spec, Volume, json_line
+from mdcluster.core.model.failover import Action, Group, ServiceStatus
+from mdcluster.core.rules.failover.retries import with_status
+from mdcluster.failover.agent import agent, link_watch, run
+from mdcluster.failover.host import address_probe
+from mdcluster.failover.host.commands import Commands
+from mdcluster.failover.host.network import Assignment
+from mdcluster.failover.model.records import Job, Spec, Volume, json_line
+from mdcluster.failover.parts import address, users
 from tests.support.failover_host import DB_GROUP, MOUNT_LINE
 from tests.support.failover_rig import PROGRAMS, SPEC, STOP_STEPS, SYSTEMD, running_rig, until
 

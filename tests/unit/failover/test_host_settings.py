@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.core.model import _failover as model
-from mdcluster.daemon._failover import nfs, queries
-from mdcluster.daemon._failover.check import host_problems
-from mdcluster.daemon._failover.layer_check import layer_advice
-from mdcluster.daemon._failover.part import PartError
-from mdcluster.handlers._failover import candidates
+from mdcluster.core.model import failover as model
+from mdcluster.failover.agent.check import host_problems
+from mdcluster.failover.host import nfs
+from mdcluster.failover.parts.layer_check import layer_advice
+from mdcluster.failover.parts.part import PartError
+from mdcluster.handlers.failover import candidates, queries
 from tests.support.mapper_host import LUKS, LVM, SETUP, SPEC, MapperHost
 
 DEVICES_FILE = "etc/lvm/devices/system.devices"

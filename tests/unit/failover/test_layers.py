@@ -2,13 +2,13 @@
 
 import pytest
 
-from mdcluster.core.model._failover import Action, FileSystem
-from mdcluster.daemon._failover import nfs
-from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import Job, Progress
-from mdcluster.daemon._failover.users import OtherUsers
-from mdcluster.handlers._failover.stacks import layer_name
-from mdcluster.requests._failover.stacks import Stack
+from mdcluster.core.model.failover import Action, FileSystem
+from mdcluster.failover.host import nfs
+from mdcluster.failover.model.records import Job, Progress
+from mdcluster.failover.model.stacks import Stack
+from mdcluster.failover.parts.part import PartError
+from mdcluster.failover.parts.users import OtherUsers
+from mdcluster.handlers.failover.stacks import layer_name
 from tests.support.mapper_host import LUKS, LVM, SETUP, SPEC, UNIT, MapperHost
 
 

@@ -8,12 +8,13 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.model._failover import Action
-from mdcluster.daemon._failover import file_system_watch, prober
-from mdcluster.daemon._failover.file_system_watch import FileSystemWatch
-from mdcluster.daemon._failover.mounts import Mount
-from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import HostSetup, Job, Progress, Spec, Volume
+from mdcluster.core.model.failover import Action
+from mdcluster.failover.host import prober
+from mdcluster.failover.model.records import HostSetup, Job, Progress, Spec, Volume
+from mdcluster.failover.parts import file_system_watch
+from mdcluster.failover.parts.file_system_watch import FileSystemWatch
+from mdcluster.failover.parts.mounts import Mount
+from mdcluster.failover.parts.part import PartError
 from tests.support.failover_host import FakeHost
 from tests.support.failover_rig import until
 from tests.timings import TIMEOUT_S

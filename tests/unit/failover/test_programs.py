@@ -5,10 +5,11 @@ import json
 
 import pytest
 
-from mdcluster.core.model._failover import Action
-from mdcluster.daemon._failover import check, commands
-from mdcluster.daemon._failover.interpreters import missing_interpreter
-from mdcluster.daemon._failover.records import Spec, Volume
+from mdcluster.core.model.failover import Action
+from mdcluster.failover.agent import check
+from mdcluster.failover.host import commands
+from mdcluster.failover.host.interpreters import missing_interpreter
+from mdcluster.failover.model.records import Spec, Volume
 from tests.support.failover_rig import PROGRAMS, running_rig, until
 
 SPEC = Spec((Volume("data"),))

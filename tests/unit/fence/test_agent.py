@@ -16,8 +16,8 @@ from mdcluster.config.fencing import AgentSettings
 from mdcluster.core.events import Fenced, FencePending
 from mdcluster.core.timing import Timing
 from mdcluster.fence import program
-from mdcluster.fence.agent import AgentFence
-from mdcluster.fence.agent_metadata import AgentMetadata
+from mdcluster.fence.agent.metadata import AgentMetadata
+from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import RESTART_GRACE_MS, Confirmed, NotConfirmed
@@ -147,7 +147,8 @@ async def test_status_is_asked_until_it_is_off(script: Script, tmp_path: Path) -
 async def test_only_off_is_believed(script: Script, code: int, monkeypatch) -> None:
     """Only the polling gets a short deadline, so a slow run of the agent is not killed."""
     monkeypatch.setattr(
-        "mdcluster.fence.agent.stop_after_delay", lambda delay_s: stop_after_delay(delay_s / 500)
+        "mdcluster.fence.agent.provider.stop_after_delay",
+        lambda delay_s: stop_after_delay(delay_s / 500),
     )
     text = await wait_reason(agent_fence(script(f'[ "$action" = off ] || exit {code}')))
     assert f"does not report c as off: status: exit code {code}" in text

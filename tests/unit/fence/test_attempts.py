@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.effects import NEVER, Fence
-from mdcluster.core.model._fence_attempts import FenceAttempt, Result
+from mdcluster.core.model.fence_attempts import FenceAttempt, Result
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.timing import Timing
 from mdcluster.fence import chain

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.effects import NEVER, Fence
-from mdcluster.core.liveness.reservations import PreemptionTargets
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.ids import ZERO_VERSION
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.timing import Timing
-from mdcluster.fence._reservations.clones import require_member
-from mdcluster.fence.pr_commands import key_of
+from mdcluster.core.writer.reservations import PreemptionTargets
 from mdcluster.fence.provider import Confirmed, FenceObserver
-from mdcluster.fence.registrations import Registrations
-from mdcluster.fence.reservation import ReservationFence
+from mdcluster.fence.reservations.clones import require_member
+from mdcluster.fence.reservations.commands import key_of
+from mdcluster.fence.reservations.provider import ReservationFence
+from mdcluster.fence.reservations.registrations import Registrations
 from mdcluster.members.discovery import registry
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.runtime.effects.reservations import MemberReservations

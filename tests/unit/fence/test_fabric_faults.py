@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.fence.pr_commands import ReservationError, key_of
+from mdcluster.fence.reservations.commands import ReservationError, key_of
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.runtime.effects.reservations import MemberReservations
 from tests.support.fake_san import FakeLun, San

@@ -12,9 +12,9 @@ from tests.unit.limits import LIMIT_S
 # The core's clock stands still, so that a slow start cannot make the child miss its deadline.
 CHILD = """
 import asyncio, os, signal, sys, time
-from mdcluster.core._watchdog_wait import FEED_SLACK_MS
+from mdcluster.core.watchdog_wait import FEED_SLACK_MS
 from mdcluster.core.effects import ALWAYS
-from mdcluster.fence.watchdog import Watchdog
+from mdcluster.fence.watchdog.device import Watchdog
 
 def call(name):
     if name == sys.argv[1]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mdcluster.fence._reservations.linux_target import may_be_linux_target
+from mdcluster.fence.reservations.linux_target import may_be_linux_target
 
 OWN_WWN, OTHER_WWN = (bytes.fromhex(x.ljust(32, "0")) for x in ("6001405a", "6000abca"))
 LINUX_ORDER = 0x01, 0x94, 0x95, 0x06, 0x98, 0xA8

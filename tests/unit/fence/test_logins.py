@@ -6,10 +6,9 @@ from itertools import pairwise
 import pytest
 
 from mdcluster.config.settings import parse_settings
-from mdcluster.fence import monitor
-from mdcluster.fence._agent import power_survey
-from mdcluster.fence.agent import AgentFence
-from mdcluster.fence.power import query_power_state
+from mdcluster.fence.agent import monitor, power_survey
+from mdcluster.fence.agent.power import query_power_state
+from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.program import RunResult
 from tests.support.fence_requests import Clock
 

@@ -14,9 +14,10 @@ from mdcluster.core.events import Fenced
 from mdcluster.core.model.cluster import Voter
 from mdcluster.core.timing import Timing
 from mdcluster.daemon import fencing
-from mdcluster.fence import checks, monitor, program
-from mdcluster.fence.agent import AgentFence
-from mdcluster.fence.agent_metadata import read_metadata
+from mdcluster.fence import checks, program
+from mdcluster.fence.agent import monitor
+from mdcluster.fence.agent.metadata import read_metadata
+from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import Confirmed, FenceObserver

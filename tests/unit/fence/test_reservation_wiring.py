@@ -12,8 +12,8 @@ import pytest
 from mdcluster.config.settings import parse_settings
 from mdcluster.core.events import Fenced
 from mdcluster.daemon import fencing
-from mdcluster.fence.pr_commands import Lun
-from mdcluster.fence.registrations import Registrations
+from mdcluster.fence.reservations.commands import Lun
+from mdcluster.fence.reservations.registrations import Registrations
 from mdcluster.members.errors import MembersError
 from mdcluster.runtime.effects.reservations import MemberReservations
 from tests.scenarios.runner import Runner

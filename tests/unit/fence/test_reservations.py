@@ -5,14 +5,14 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster._scheduler import PRIORITIES, Job, Urgency
 from mdcluster.core.effects import NEVER, Fence
-from mdcluster.core.liveness.reservations import PreemptionTargets
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.timing import Timing
-from mdcluster.fence.pr_commands import ReservationError, key_of
+from mdcluster.core.writer.reservations import PreemptionTargets
 from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed
-from mdcluster.fence.reservation import ReservationFence
+from mdcluster.fence.reservations.commands import ReservationError, key_of
+from mdcluster.fence.reservations.provider import ReservationFence
+from mdcluster.scheduling.scheduler import PRIORITIES, Job, Urgency
 from mdcluster.write_gate import boottime_ms
 from tests.support.fake_san import Disk, FakeLun, San
 from tests.support.scheduling import one_turn

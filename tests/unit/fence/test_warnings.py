@@ -7,7 +7,7 @@ import pytest
 from mdcluster.config.settings import load_settings, parse_settings
 from mdcluster.daemon.checks import host
 from mdcluster.fence import build, checks
-from mdcluster.fence.agent_metadata import AgentMetadata
+from mdcluster.fence.agent.metadata import AgentMetadata
 from mdcluster.fence.stall import longest_stall_ms
 from tests.support.fence_settings import AGENT, KERNEL, WATCHDOG
 

@@ -12,10 +12,10 @@ import pytest
 from mdcluster.core.effects import ALWAYS
 from mdcluster.core.timing import Timing
 from mdcluster.daemon.frontend import Frontend
-from mdcluster.fence import watchdog as wd
-from mdcluster.fence._watchdog.kill_timer import KillTimer, TimerSpec
-from mdcluster.fence._watchdog.pretimeout import WDIOC_GETPRETIMEOUT, WDIOC_SETPRETIMEOUT
-from mdcluster.fence.watchdog import NoWatchdog, Watchdog, WatchdogDevice, WatchdogError
+from mdcluster.fence.watchdog import device as wd
+from mdcluster.fence.watchdog.device import NoWatchdog, Watchdog, WatchdogDevice, WatchdogError
+from mdcluster.fence.watchdog.kill_timer import KillTimer, TimerSpec
+from mdcluster.fence.watchdog.pretimeout import WDIOC_GETPRETIMEOUT, WDIOC_SETPRETIMEOUT
 from tests.unit.limits import LIMIT_S
 
 FEED_MS = 5
@@ -73,7 +73,7 @@ class FakeDevice:
 @pytest.fixture
 def clock(monkeypatch) -> Clock:
     """A stall of the machine must not make the kill timer end the tests."""
-    monkeypatch.setattr("mdcluster.fence._watchdog.kill_timer.FEED_SLACK_MS", 3_600_000)
+    monkeypatch.setattr("mdcluster.fence.watchdog.kill_timer.FEED_SLACK_MS", 3_600_000)
     return Clock()
 
 

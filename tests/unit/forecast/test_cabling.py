@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.core.model._failover import Services
-from mdcluster.daemon._failover.network import Assignment
-from mdcluster.daemon._forecast.cable import find_cabling
+from mdcluster.core.model.failover import Services
+from mdcluster.daemon.trials.cable import find_cabling
+from mdcluster.failover.host.network import Assignment
 
 LOWER = {"br0": ("bond0", "tap0"), "bond0": ("eth0", "eth1"), "vlan2": ("eth2",)}
 NAMES = ("lo", "br0", "bond0", "eth0", "eth1", "eth2", "tap0", "vlan2", "veth0", "dummy0")

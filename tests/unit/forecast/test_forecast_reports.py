@@ -8,12 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.control._forecast import ForecastStatus, summary
 from mdcluster.control.arrays import Health
+from mdcluster.control.forecast import ForecastStatus, summary
 from mdcluster.control.verbs import WhatIfArgs
 from mdcluster.core.config import NodeConfig
 from mdcluster.core.events import NodeSpec
-from mdcluster.core.model._failover import FailoverConfig, Group, Services, Volume
 from mdcluster.core.model.changes import (
     SetDrained,
     SetExclusive,
@@ -22,7 +21,9 @@ from mdcluster.core.model.changes import (
     TransferWriter,
 )
 from mdcluster.core.model.cluster import ClusterState, Voter, Witness
-from mdcluster.core.rules._forecast.facts import (
+from mdcluster.core.model.failover import FailoverConfig, Group, Services, Volume
+from mdcluster.core.rules.arrays import apply_change
+from mdcluster.core.rules.forecast.facts import (
     Difference,
     FenceDefect,
     FenceMethod,
@@ -33,26 +34,25 @@ from mdcluster.core.rules._forecast.facts import (
     Remedy,
     Situation,
 )
-from mdcluster.core.rules._forecast.forecast import forecast, planned_move
-from mdcluster.core.rules.arrays import apply_change
+from mdcluster.core.rules.forecast.forecast import forecast, planned_move
 from mdcluster.core.timing import Timing
-from mdcluster.daemon._failover import check
-from mdcluster.daemon._failover.check import host_problems
-from mdcluster.daemon._forecast.periodic import PeriodicCheck
+from mdcluster.daemon.trials.periodic import PeriodicCheck
 from mdcluster.errors import RequestError
-from mdcluster.handlers._forecast import monitor
-from mdcluster.handlers._forecast.lookout import Lookout
+from mdcluster.failover.agent import check
+from mdcluster.failover.agent.check import host_problems
+from mdcluster.handlers.forecast import monitor
+from mdcluster.handlers.forecast.lookout import Lookout
 from mdcluster.requests.change_request import ChangeRequest
-from mdcluster.status._forecast import risks, situations, table
-from mdcluster.status._forecast.words import Words
-from mdcluster.tools.live._alerting.reminders import INTERVAL_MS, Reminders
-from mdcluster.tools.live.alerts import (
+from mdcluster.status.forecast import risks, situations, table
+from mdcluster.status.forecast.words import Words
+from mdcluster.tools.monitor.alerts import (
     UNHEALTHY_ALERT_MS,
     AlertDetector,
     ClusterPoll,
     MonitorOptions,
 )
-from mdcluster.tools.render._forecast import what_if_text
+from mdcluster.tools.monitor.reminders import INTERVAL_MS, Reminders
+from mdcluster.tools.render.forecast import what_if_text
 from tests.support.failover_host import FakeHost
 from tests.support.failover_rig import SPEC, SYSTEMD
 from tests.unit.control.samples import STATUS
@@ -159,7 +159,7 @@ async def test_500_arrays_are_assessed_outside_the_event_loop(monkeypatch):
 
     watching = monitor.ForecastMonitor(None, SimpleNamespace(serving_voters=dict), settings)
     watching.situation, watching.words = lambda: situation, words
-    monkeypatch.setattr("mdcluster._tasks.sleep_aligned", lambda _: asyncio.sleep(0))
+    monkeypatch.setattr("mdcluster.scheduling.tasks.sleep_aligned", lambda _: asyncio.sleep(0))
     monkeypatch.setattr(risks, "assess", assess)
     assert watching.problems() == () and not threads
     running = asyncio.create_task(watching.run())

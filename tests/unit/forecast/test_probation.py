@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.handlers._forecast.probation import Probation
-from mdcluster.status._forecast.risks import Risks
+from mdcluster.handlers.forecast.probation import Probation
+from mdcluster.status.forecast.risks import Risks
 
 FIRST_BOOT, SECOND_BOOT = Incarnation("b", "1"), Incarnation("b", "2")
 DEFECT = WaitInfo("cluster", "b cannot read a member", 0, "forecast", ("b",))

@@ -10,13 +10,13 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.core.model.cluster import HardState
-from mdcluster.daemon._forecast import host, periodic
-from mdcluster.md.embedded._start_trial import start_problem
-from mdcluster.md.kernel import _start_trial
+from mdcluster.daemon.trials import host, periodic
+from mdcluster.md.embedded.start_trial import start_problem
 from mdcluster.md.kernel.linux import dm
-from mdcluster.members import _write_trial
-from mdcluster.runtime._journal_trial import try_journal
-from mdcluster.runtime.store import HardStateRecord, StartRecord, Store
+from mdcluster.md.kernel.selftest import start_trial
+from mdcluster.members import write_trial
+from mdcluster.runtime.journal.store import HardStateRecord, StartRecord, Store
+from mdcluster.runtime.journal.trial import try_journal
 from tests.support.assembled_daemon import assembled_daemon
 from tests.timings import TIMEOUT_S
 
@@ -145,14 +145,14 @@ def kernel(tmp_path, monkeypatch):
     (tmp_path / "bin/modprobe").write_text(MODPROBE)
     (tmp_path / "bin/modprobe").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path / "bin"))
-    monkeypatch.setattr(_start_trial, "_LOADED_MODULES", tmp_path)
+    monkeypatch.setattr(start_trial, "_LOADED_MODULES", tmp_path)
     monkeypatch.setattr(dm, "CONTROL_PATH", str(tmp_path / "dev/control"))
     (tmp_path / "dev/control").touch()
     monkeypatch.setattr(dm, "fcntl", SimpleNamespace(ioctl=failing(errno.ENXIO)))
 
     def trial(*, has_gates=True):
         places = {"root": tmp_path / "sys", "dev": tmp_path / "dev"}
-        return _start_trial.KernelStartTrial(tmp_path / "run", has_gates=has_gates, **places)
+        return start_trial.KernelStartTrial(tmp_path / "run", has_gates=has_gates, **places)
 
     return trial
 
@@ -160,7 +160,7 @@ def kernel(tmp_path, monkeypatch):
 def test_the_kernel_trial_loads_each_module_once_and_leaves_no_file(kernel, tmp_path):
     trial = kernel()
     assert trial.problem([1]) == trial.problem([1]) == ""
-    assert (tmp_path / "bin/asked").read_text().split() == ["raid1", *_start_trial.GATE_MODULES]
+    assert (tmp_path / "bin/asked").read_text().split() == ["raid1", *start_trial.GATE_MODULES]
     assert not os.listdir(tmp_path / "run") and not os.listdir(tmp_path / "dev/md")
     assert not (tmp_path / "sys/module/md_mod/parameters/new_array").read_text()
 
@@ -192,5 +192,5 @@ def test_a_defect_of_the_kernel_driver(kernel, tmp_path, created, removed, expec
 def test_the_trial_of_an_image_changes_nothing(tmp_path):
     (image := tmp_path / "image").write_bytes(b"x" * 4096)
     os.utime(image, ns=(1, 1))
-    _write_trial.try_writing(str(image))
+    write_trial.try_writing(str(image))
     assert (image.read_bytes(), image.stat().st_mtime_ns) == (b"x" * 4096, 1)

@@ -5,12 +5,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from mdcluster.core.model._failover import Duty
-from mdcluster.daemon._failover.records import DutyProgress
-from mdcluster.daemon._guests import departure, sending
-from mdcluster.daemon._guests.bundles import expanded
-from mdcluster.daemon._guests.copies import Copies
-from mdcluster.workers import Workers
+from mdcluster.core.model.failover import Duty
+from mdcluster.failover.guests import departure, sending
+from mdcluster.failover.guests.bundles import expanded
+from mdcluster.failover.guests.copies import Copies
+from mdcluster.failover.model.records import DutyProgress
+from mdcluster.scheduling.workers import Workers
 from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.daemon._guests import packing, store
-from mdcluster.daemon._guests.bundles import Bundle, Contents, Stamp, decode, encode, expanded
-from mdcluster.daemon._guests.domain import GuestError
+from mdcluster.failover.guests import packing, store
+from mdcluster.failover.guests.bundles import Bundle, Contents, Stamp, decode, encode, expanded
+from mdcluster.failover.guests.domain import GuestError
 from tests.support.guest_hosts import GUESTS
 from tests.support.mock_libvirt import guest_xml
 

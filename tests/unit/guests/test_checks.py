@@ -5,11 +5,11 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from mdcluster.core.model._failover import Layer, LayerKind
-from mdcluster.daemon._failover.records import Hazard, Spec, Volume
-from mdcluster.daemon._guests import checks
-from mdcluster.daemon._guests.domain import parse_domain
-from mdcluster.daemon._guests.inspector import Inspector
+from mdcluster.core.model.failover import Layer, LayerKind
+from mdcluster.failover.guests import checks
+from mdcluster.failover.guests.domain import parse_domain
+from mdcluster.failover.model.records import Hazard, Spec, Volume
+from mdcluster.handlers.failover.guest_checks import Inspector
 from tests.support.guest_hosts import SPEC
 from tests.support.mock_libvirt import MACHINE, disk_xml, guest_uuid, guest_xml
 

@@ -8,15 +8,16 @@ import pytest
 
 from mdcluster.config.settings import FailoverSettings, Paths, Settings
 from mdcluster.control.json_records import to_json
-from mdcluster.core.model import _failover as model
-from mdcluster.core.rules._failover_guests import with_definitions
-from mdcluster.daemon._failover.records import DutyProgress, GuestProgress, Report
-from mdcluster.daemon._guests import exchange, packing
-from mdcluster.daemon._guests.bundles import expanded
-from mdcluster.daemon._guests.inspector import Inspector
+from mdcluster.core.model import failover as model
+from mdcluster.core.rules.failover.guests import with_definitions
 from mdcluster.errors import MdclusterError
+from mdcluster.failover.guests import packing
+from mdcluster.failover.guests.bundles import expanded
+from mdcluster.failover.model.guests import Draft
+from mdcluster.failover.model.records import DutyProgress, GuestProgress, Report
+from mdcluster.handlers.failover import bundle_exchange
+from mdcluster.handlers.failover.guest_checks import Inspector
 from mdcluster.mesh.roster import LinkState
-from mdcluster.requests._failover.guests import Draft
 from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS, SPEC
 from tests.support.mock_libvirt import guest_xml
@@ -38,7 +39,7 @@ class Daemon:
         settings = Settings(
             paths=Paths(state_dir=host.state_dir), failover=FailoverSettings(libvirt_root=host.root)
         )
-        self.exchange = exchange.Exchange(
+        self.exchange = bundle_exchange.Exchange(
             node, self, mesh, lambda: settings, lambda _: SPEC, Mock()
         )
         peers[self.me] = self
@@ -52,7 +53,7 @@ class Daemon:
 @pytest.fixture
 async def pair(hosts, monkeypatch):
     """Return the group, its owner and its standby, once that has the bundles."""
-    monkeypatch.setattr(exchange, "PERIOD_S", 0.01)
+    monkeypatch.setattr(bundle_exchange, "PERIOD_S", 0.01)
     hosts[0].define_all()
     digest, peers = await hosts[0].pack(taken=GUESTS), {}
     ownership = model.Ownership(kit.INCARNATIONS[0], (1,), model.Stage.RUNNING)
@@ -80,7 +81,7 @@ async def test_an_edit_is_reported_once_the_standby_has_it_or_is_late(
     if returns:
         standby.is_deaf = False
     else:
-        monkeypatch.setattr(exchange, "HOLDERS_WAIT_MS", 0)
+        monkeypatch.setattr(bundle_exchange, "HOLDERS_WAIT_MS", 0)
     await until(lambda: owner.exchange.definitions("g", GUESTS) == edited)
     assert bool(await standby.exchange.copies("g").bundles(edited)) == returns
     assert owner.exchange.definitions("g", GUESTS[:1]) == ""
@@ -89,7 +90,7 @@ async def test_an_edit_is_reported_once_the_standby_has_it_or_is_late(
 async def test_a_standby_that_cannot_fetch_calls_its_copy_old(pair, monkeypatch):
     group, _, standby = pair
     standby.is_deaf = True
-    monkeypatch.setattr(exchange, "OLD_AFTER_MS", 0)
+    monkeypatch.setattr(bundle_exchange, "OLD_AFTER_MS", 0)
     await until(lambda: "is old: its daemon did not" in "".join(standby.exchange.problems(group)))
 
 

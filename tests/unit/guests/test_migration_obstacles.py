@@ -2,10 +2,10 @@
 
 import pytest
 
-from mdcluster.core.model._failover import Action, Layer, LayerKind
-from mdcluster.daemon._failover.commands import Outcome
-from mdcluster.daemon._failover.records import HostSetup, Job, Progress, Spec, Volume
-from mdcluster.daemon._guests import obstacles
+from mdcluster.core.model.failover import Action, Layer, LayerKind
+from mdcluster.failover.guests import obstacles
+from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.model.records import HostSetup, Job, Progress, Spec, Volume
 from tests.support.failover_host import FakeHost
 
 SPEC = Spec((Volume("pool"),), layers=(Layer(LayerKind.LVM, "guests"),), guests=("web",))

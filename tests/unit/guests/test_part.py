@@ -7,13 +7,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from mdcluster.core.model._failover import Duty
-from mdcluster.daemon._failover.part import PartError
-from mdcluster.daemon._failover.records import DutyProgress, Spec, Volume
-from mdcluster.daemon._failover.users import OtherUsers
-from mdcluster.daemon._guests import part as guests_part
-from mdcluster.daemon._guests import processes, reactions, virsh
-from mdcluster.daemon._shutdown_guard.processes import stat_fields
+from mdcluster.core.model.failover import Duty
+from mdcluster.failover.guests import part as guests_part
+from mdcluster.failover.guests import processes, reactions, virsh
+from mdcluster.failover.model.records import DutyProgress, Spec, Volume
+from mdcluster.failover.parts.part import PartError
+from mdcluster.failover.parts.users import OtherUsers
+from mdcluster.host.processes import stat_fields
 from tests.support import mock_virsh
 from tests.support.failover_host import MOUNT_LINE, FakeHost
 from tests.support.failover_rig import until

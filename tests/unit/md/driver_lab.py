@@ -7,8 +7,8 @@ from typing import Generic, TypeVar
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.md._interface import Driver
+from mdcluster.core.rules.copies.records import Copies
+from mdcluster.md.driver import Driver
 from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import WriteGateClosedError
 from tests.unit.md.driver_suite import (

@@ -13,7 +13,6 @@ from typing import Protocol
 
 import pytest
 
-from mdcluster.core.model._syncs import Scrub
 from mdcluster.core.model.array import (
     ArrayState,
     Member,
@@ -23,9 +22,10 @@ from mdcluster.core.model.array import (
     SyncKind,
 )
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.md._interface import Driver
-from mdcluster.md.driver import DriverError
+from mdcluster.core.model.syncs import Scrub
+from mdcluster.md.driver import Driver
 from mdcluster.md.raid import Geometry, geometry_of
+from mdcluster.md.results import DriverError
 from mdcluster.write_gate import WriteGateClosedError
 from tests.unit.limits import LIMIT_S
 from tests.unit.variants import extended_except
@@ -187,7 +187,7 @@ STRADDLING_SHAPES = [(10, 3), (10, 5), (THREE_COPIES, 4)]
 
 
 class DriverSuite:
-    """Tests of the guarantees that `mdcluster/md/driver.py` documents."""
+    """Tests of the guarantees that `mdcluster/md/results.py` documents."""
 
     @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
     async def test_writes_are_mirrored_and_read_back(

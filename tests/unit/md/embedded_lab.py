@@ -9,7 +9,7 @@ import pytest
 
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Direction, DiskAccess, FaultInjector, IoPurpose, Rule
+from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose, Rule
 from tests.unit.md.driver_lab import DriverLab
 from tests.unit.md.driver_suite import (
     ARRAY,

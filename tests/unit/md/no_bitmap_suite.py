@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.model.array import BitmapMode, MemberState, SyncKind
-from mdcluster.md.driver import DriverError
-from mdcluster.runtime.effects._executor.commits import why_writes_stay_blocked
+from mdcluster.md.results import DriverError
+from mdcluster.runtime.effects.commits import why_writes_stay_blocked
 from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,

@@ -14,8 +14,6 @@ from mdcluster.core import effects as e
 from mdcluster.core.config import NodeConfig
 from mdcluster.core.env import Env
 from mdcluster.core.events import BitsSet, RangeSuspended, SlotZeroed, SyncReached, SyncStopped
-from mdcluster.core.leader.sync.job import SyncJob
-from mdcluster.core.leader.sync.windows import resume_point
 from mdcluster.core.local.read_pinning import must_pin
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.messages import SuspendRange, SuspendRangeAck
@@ -29,14 +27,16 @@ from mdcluster.core.model.changes import (
     SetPaused,
 )
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.core.rules._copies.records import Copies
 from mdcluster.core.rules.arrays import Refused, apply_change, is_resyncing_dead_nodes
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
-from mdcluster.md.driver import DriverError
+from mdcluster.core.writer.sync.job import SyncJob
+from mdcluster.core.writer.sync.windows import resume_point
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Direction, DiskAccess, FaultInjector, IoPurpose
+from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose
 from mdcluster.md.plan import Step, plan, run_steps
+from mdcluster.md.results import DriverError
 from mdcluster.md.scrub import Scrub
 from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, wait_until
 from tests.unit.md.shared_disks import DataModel, Disks, content, numbers_in, slot_offset_sectors

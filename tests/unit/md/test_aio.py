@@ -8,10 +8,10 @@ import threading
 
 import pytest
 
-from mdcluster.md import aio, io_queue, io_threads
-from mdcluster.md.buffers import aligned_buffer, as_aligned
-from mdcluster.md.driver import DriverError
-from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
+from mdcluster.md.io import aio, queue, threads
+from mdcluster.md.io.buffers import aligned_buffer, as_aligned
+from mdcluster.md.io.member import IoSettings, MemberIo, TimedOutWrites
+from mdcluster.md.results import DriverError
 
 BLOCK, BLOCKS = 4096, 40
 
@@ -19,7 +19,7 @@ BLOCK, BLOCKS = 4096, 40
 @pytest.fixture
 def batches(monkeypatch):
     """Record the size of each batch. I/O threads start only after the loop has queued its work."""
-    sizes, run, spawn = [], aio.Context.run, io_threads.spawn
+    sizes, run, spawn = [], aio.Context.run, threads.spawn
 
     def counted(context, transfers):
         sizes.append(len(transfers))
@@ -32,7 +32,7 @@ def batches(monkeypatch):
             spawn(work)
 
     monkeypatch.setattr(aio.Context, "run", counted)
-    monkeypatch.setattr(io_threads, "spawn", spawn_later)
+    monkeypatch.setattr(threads, "spawn", spawn_later)
     return sizes
 
 
@@ -60,7 +60,7 @@ def write_all(member):
 async def test_mixed_requests_move_the_right_bytes(image, batches, monkeypatch, has_aio):
     if not has_aio:
         monkeypatch.setattr(aio, "_SYSCALL_NUMBERS", None)
-        monkeypatch.setattr(io_queue, "_aio_contexts", aio.ContextPool())
+        monkeypatch.setattr(queue, "_aio_contexts", aio.ContextPool())
     member, rng, model = await opened(image), random.Random(1), [bytes(BLOCK)] * BLOCKS
     for _ in range(20):
         requests, reads = [], {}

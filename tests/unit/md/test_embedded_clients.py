@@ -5,9 +5,9 @@ import asyncio
 
 import pytest
 
-from mdcluster.md.buffers import as_aligned
 from mdcluster.md.embedded import array as embedded_array
-from mdcluster.md.faults import Direction, IoPurpose
+from mdcluster.md.io.buffers import as_aligned
+from mdcluster.md.io.faults import Direction, IoPurpose
 from tests.support.embedded_clients import abort_client, connect
 from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, SIZE_SECTORS, array, device, wait_until
 from tests.unit.md.embedded_lab import EmbeddedLab, wait_until_frozen

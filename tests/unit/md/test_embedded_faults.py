@@ -12,13 +12,14 @@ import pytest
 
 from mdcluster.core.model.array import Member, MemberState, Mismatch, SyncKind
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.rules._copies.reads import passed_over
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.md import buffers, member_io
-from mdcluster.md.driver import ArrayBusyError, DriverError, MemberLostError
+from mdcluster.core.rules.copies.reads import passed_over
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.embedded.sync import SyncCopier
-from mdcluster.md.faults import Direction, DiskAccess, IoPurpose
+from mdcluster.md.io import buffers
+from mdcluster.md.io import member as member_io
+from mdcluster.md.io.faults import Direction, DiskAccess, IoPurpose
+from mdcluster.md.results import ArrayBusyError, DriverError, MemberLostError
 from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,

@@ -6,10 +6,10 @@ from contextlib import suppress
 import pytest
 
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
-from mdcluster.md.driver import ArrayBusyError, DriverError
-from mdcluster.md.faults import Direction, IoPurpose
-from mdcluster.md.nbd.protocol import NbdError
+from mdcluster.md.embedded.nbd.protocol import NbdError
+from mdcluster.md.io.faults import Direction, IoPurpose
 from mdcluster.md.plan import Start, Stop, run_steps
+from mdcluster.md.results import ArrayBusyError, DriverError
 from tests.nbd_client import NbdClient, NbdConnectError, NbdDisconnectedError
 from tests.unit.md.driver_suite import (
     ARRAY,

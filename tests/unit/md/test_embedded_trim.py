@@ -7,9 +7,9 @@ import os
 import pytest
 
 from mdcluster.core.model.array import SyncKind
-from mdcluster.md import member_io
 from mdcluster.md.embedded import array as embedded_array
-from mdcluster.md.faults import Direction, IoPurpose
+from mdcluster.md.io import member
+from mdcluster.md.io.faults import Direction, IoPurpose
 from tests.support.embedded_clients import abort_client, connect
 from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, SIZE_SECTORS, array, device, wait_until
 
@@ -34,9 +34,9 @@ async def test_trim_frees_exactly_its_range_on_every_copy(lab, monkeypatch, leve
 
 
 async def test_a_member_without_holes_stays_equal_and_ends_trimming(lab, monkeypatch):
-    punch, inode = member_io._punch_hole, lab.image(device(1)).stat().st_ino
+    punch, inode = member._punch_hole, lab.image(device(1)).stat().st_ino
     monkeypatch.setattr(
-        member_io,
+        member,
         "_punch_hole",
         lambda fd, *span: errno.EOPNOTSUPP if os.fstat(fd).st_ino == inode else punch(fd, *span),
     )

@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from mdcluster.md import member_io
 from mdcluster.md.embedded.writes import WriteTracker
+from mdcluster.md.io import member
 
 
 async def test_suspended_writes_are_not_woken_by_other_writes(
@@ -42,6 +42,6 @@ def test_a_python_without_rwf_dsync_still_writes_durably(tmp_path, monkeypatch):
     monkeypatch.delattr(os, "RWF_DSYNC", raising=False)
     monkeypatch.setattr(os, "fdatasync", lambda fd: synced.append(os.pread(fd, 9, 0)))
     with (tmp_path / "member").open("w+b") as file:
-        member_io.write_all(file.fileno(), memoryview(b"lazy"), 0, False, "member")
-        member_io.write_all(file.fileno(), memoryview(b"durable"), 0, True, "member")
+        member.write_all(file.fileno(), memoryview(b"lazy"), 0, False, "member")
+        member.write_all(file.fileno(), memoryview(b"durable"), 0, True, "member")
     assert synced == [b"durable"]

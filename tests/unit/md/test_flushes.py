@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.control.arrays import MemberInfo, MemberStateName
-from mdcluster.md.kernel import flush_monitor
 from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.watch import flush_monitor
 from mdcluster.status import write_caches
 from tests.unit.limits import LIMIT_S
 

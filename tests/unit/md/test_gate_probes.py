@@ -6,9 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.error_gates import _probes
 from mdcluster.md.kernel.error_gates import gates as gates_module
+from mdcluster.md.kernel.error_gates import probes
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGate, ErrorGates
 from mdcluster.md.kernel.error_gates.state import (
     GateEvent,
@@ -18,7 +17,8 @@ from mdcluster.md.kernel.error_gates.state import (
     GateState,
     Reachability,
 )
-from mdcluster.md.kernel.linux import _dm_events
+from mdcluster.md.kernel.linux import dm_events
+from mdcluster.md.results import DriverError
 
 RETRY_MS = 5000
 
@@ -28,7 +28,7 @@ def looks_ms(gates, mirror, until_ms, *, reported=False):
     state, times = GateState(GatePolicy(RETRY_MS), failure_reported=reported), [0]
     state.apply(GateEvent.PATH_ERROR, 0)
     while times[-1] < until_ms:
-        times.append(times[-1] + _probes.pause_ms(state, [mirror], gates, times[-1]))
+        times.append(times[-1] + probes.pause_ms(state, [mirror], gates, times[-1]))
     return times
 
 
@@ -51,11 +51,11 @@ def test_waiting_gates_share_their_probes(mirror, reported):
 
 
 def test_a_disk_that_returns_wakes_all_waiting_gates(monkeypatch):
-    monkeypatch.setattr(_probes, "WAITING_GATES", waiting := _probes.WaitingGates())
+    monkeypatch.setattr(probes, "WAITING_GATES", waiting := probes.WaitingGates())
     routines = [Mock() for _ in range(20)]
     for routine in routines:
         waiting.note(routine, is_waiting=True)
-    probe = _probes.Probe(Mock(side_effect=[True, False, False, True, False, True]), RETRY_MS)
+    probe = probes.Probe(Mock(side_effect=[True, False, False, True, False, True]), RETRY_MS)
     woken = []
     for _ in range(6):
         probe._read()
@@ -64,8 +64,8 @@ def test_a_disk_that_returns_wakes_all_waiting_gates(monkeypatch):
 
 
 def test_a_probe_that_is_only_queued_proves_nothing(monkeypatch):
-    monkeypatch.setattr(_probes, "Routine", Mock())
-    probe = _probes.Probe(lambda: False, RETRY_MS)
+    monkeypatch.setattr(probes, "Routine", Mock())
+    probe = probes.Probe(lambda: False, RETRY_MS)
     probe.poll()
     assert not probe.has_looked_since(1)
     probe._read()
@@ -78,7 +78,7 @@ def test_a_probe_that_is_only_queued_proves_nothing(monkeypatch):
 def test_an_old_probe_does_not_fail_the_io_of_a_last_copy(monkeypatch, has_returned, phase):
     """With `no_path = fail`, the disk returns in time, between two of its gate's rare probes."""
     clock_ms, answers = Mock(return_value=1), Mock(return_value=False)
-    for module in (_probes, gates_module):
+    for module in (probes, gates_module):
         monkeypatch.setattr(module, "Routine", Mock())
         monkeypatch.setattr(module, "monotonic_ms", clock_ms)
     monkeypatch.setattr(gates_module, "is_reachable", answers)
@@ -109,17 +109,17 @@ def test_a_gate_is_checked_after_its_own_events_and_after_a_check_that_failed(mo
         return {gate.device.name: counts.pop(0)}
 
     monkeypatch.setattr(gates_module.dm, "arm_poll", Mock())
-    monkeypatch.setattr(_dm_events, "event_counts", event_counts)
+    monkeypatch.setattr(dm_events, "event_counts", event_counts)
     every._run(control, stop)
     assert gate.check_paths.call_count == 3
 
 
 def test_the_event_counters_follow_names_of_any_length():
     counts = {"m" * length: 1000 + length for length in range(1, 18)}
-    reply = _dm_events._HEADER.pack(4, 0, 0, 0, _dm_events._HEADER.size, *[0] * 6, b"", b"")
-    assert _dm_events.parse(reply + bytes(16)) == {}
+    reply = dm_events._HEADER.pack(4, 0, 0, 0, dm_events._HEADER.size, *[0] * 6, b"", b"")
+    assert dm_events.parse(reply + bytes(16)) == {}
     for name, count in counts.items():
         padded = (name.encode() + b"\0").ljust(-(-(13 + len(name)) // 8) * 8 - 12, b"\0")
         next_bytes = 0 if name == max(counts) else 12 + len(padded) + 8
         reply += struct.pack("=QI", 0xFD00, next_bytes) + padded + struct.pack("=II", count, 0)
-    assert _dm_events.parse(reply) == counts
+    assert dm_events.parse(reply) == counts

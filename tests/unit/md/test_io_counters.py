@@ -5,11 +5,11 @@ import os
 
 import pytest
 
-from mdcluster import blockdev
 from mdcluster.control.member_io import MemberCounters
 from mdcluster.control.status import ClusterStatus, NodeRole, QuorumInfo
-from mdcluster.md.io_counters import IoCounters, disk_counters
-from mdcluster.md.io_queue import IoQueue, IoRequest
+from mdcluster.host import blockdev
+from mdcluster.md.io.counters import IoCounters, disk_counters
+from mdcluster.md.io.queue import IoQueue, IoRequest
 from mdcluster.metrics.snapshot import metric_families
 
 

@@ -3,8 +3,9 @@
 import asyncio
 import threading
 
-from mdcluster.md import buffers, io_threads
-from mdcluster.md.io_queue import THREADS_MAX, IoQueue, IoRequest
+from mdcluster.md.io import buffers
+from mdcluster.md.io import threads as io_threads
+from mdcluster.md.io.queue import THREADS_MAX, IoQueue, IoRequest
 from tests.unit.md.driver_suite import TIMEOUT_S, wait_until
 
 DEADLINE_MS = 600_000

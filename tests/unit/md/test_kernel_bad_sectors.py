@@ -11,20 +11,20 @@ import pytest
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import Member, MemberState, Mismatch
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel._bad_sectors import failed_reads, read_back, rewrites
-from mdcluster.md.kernel._bad_sectors.locations import array_ranges, devices_below
-from mdcluster.md.kernel._bad_sectors.rewrite_log import logged_rewrites
-from mdcluster.md.kernel._bad_sectors.syncs import may_hold_old_copy
-from mdcluster.md.kernel.array_watcher import ArrayWatcher
+from mdcluster.md.kernel.bad_sectors import failed_reads, read_back, rewrites
+from mdcluster.md.kernel.bad_sectors.locations import array_ranges, devices_below
+from mdcluster.md.kernel.bad_sectors.rewrite_log import logged_rewrites
+from mdcluster.md.kernel.bad_sectors.syncs import may_hold_old_copy
 from mdcluster.md.kernel.device.attached_member import AttachedMember
-from mdcluster.md.kernel.error_gates._read_errors import (
+from mdcluster.md.kernel.error_gates.read_errors import (
     PASSES_MAX,
     PASSES_WINDOW_MS,
     ReadErrorPasses,
 )
 from mdcluster.md.kernel.poll_thread import PollThread, _Poller
+from mdcluster.md.kernel.watch.array_watcher import ArrayWatcher
 from mdcluster.md.raid import Geometry, geometry_of
+from mdcluster.md.results import DriverError
 from tests.unit.md import driver_suite
 
 OFFSET, SIZE = 16, 2048

@@ -18,19 +18,16 @@ import pytest
 from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.md.driver import DriverError, HungError, MemberStatus
-from mdcluster.md.kernel import array_watcher as kernel_watch
-from mdcluster.md.kernel._driver.calls import Threads
-from mdcluster.md.kernel._driver.running import RunningArray
+from mdcluster.core.rules.copies.records import Copies
 from mdcluster.md.kernel.array import KernelArray
-from mdcluster.md.kernel.array_watcher import ArrayWatcher
 from mdcluster.md.kernel.device import array_device as kernel_state
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_file import TakeoverFile, read_takeover_file
-from mdcluster.md.kernel.driver import KernelDriver
+from mdcluster.md.kernel.driver.calls import Threads
+from mdcluster.md.kernel.driver.driver import KernelDriver
+from mdcluster.md.kernel.driver.running import RunningArray
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGate, ErrorGates
 from mdcluster.md.kernel.error_gates.state import GateEvent, GatePhase, GatePolicy, GatePosition
 from mdcluster.md.kernel.linux import sysfs
@@ -40,9 +37,12 @@ from mdcluster.md.kernel.parts import read_policy as kernel_reads
 from mdcluster.md.kernel.parts import suspended_ranges as kernel_holds
 from mdcluster.md.kernel.parts import userspace_copy as kernel_copy
 from mdcluster.md.kernel.parts.local_slot import LocalBitmapSlot
-from mdcluster.md.kernel.sync import KernelSync
+from mdcluster.md.kernel.sync.operation import KernelSync
+from mdcluster.md.kernel.watch import array_watcher as kernel_watch
+from mdcluster.md.kernel.watch.array_watcher import ArrayWatcher
+from mdcluster.md.results import DriverError, HungError, MemberStatus
 from mdcluster.md.scrub import Scrub
-from mdcluster.workers import IoTimeoutError
+from mdcluster.scheduling.workers import IoTimeoutError
 from tests.unit.md.driver_suite import (
     ARRAY,
     CHUNK_SECTORS,
@@ -481,7 +481,7 @@ async def test_a_slow_copy_in_user_space_is_not_a_hung_md(md, tmp_path, monkeypa
         return len(deadlines) >= 3
 
     monkeypatch.setattr(MemberTable, "waits_for_devices", property(md_waits))
-    monkeypatch.setattr("mdcluster.md.kernel._driver.calls.DISK_TIMEOUT_S", TIMEOUT_S * answers)
+    monkeypatch.setattr("mdcluster.md.kernel.driver.calls.DISK_TIMEOUT_S", TIMEOUT_S * answers)
     with ExitStack() as disk, nullcontext() if answers else pytest.raises(HungError):
         disk.enter_context(sync._copy_lock)
         await running.syncs.stop()
@@ -612,7 +612,7 @@ def test_a_range_marked_unreadable_during_a_step_is_copied_again(bits, monkeypat
         bits.array.bad_blocks.unreadable = lost
         return 0, 0, lost
 
-    monkeypatch.setattr("mdcluster.md.kernel.sync.copy_range", copy_range)
+    monkeypatch.setattr("mdcluster.md.kernel.sync.operation.copy_range", copy_range)
     assert [sync.copy_up_to(SIZE_SECTORS).position_sectors for _ in range(2)] == [
         start,
         SIZE_SECTORS,
@@ -944,7 +944,7 @@ async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path
     driver = KernelDriver(lambda: None, takeover_dir=tmp_path, sysfs_root=tmp_path, gates=gates)
     (tmp_path / "module/md_mod/parameters/new_array").mkdir(parents=True)
     found.assemble = lambda *_: None
-    monkeypatch.setattr("mdcluster.md.kernel._driver.arrays.KernelArray", lambda *_, **__: found)
+    monkeypatch.setattr("mdcluster.md.kernel.driver.arrays.KernelArray", lambda *_, **__: found)
     await driver.assemble(array(), {}, 0, read_only=False)
     driver.postpone_gates(until=upgraded.is_set)
     await driver.add_gates(ARRAY)

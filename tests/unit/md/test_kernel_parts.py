@@ -17,10 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, DeviceId
-from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.kernel import array as kernel_array
-from mdcluster.md.kernel._driver.calls import Threads
-from mdcluster.md.kernel._driver.running import RunningArray
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_file import (
@@ -28,12 +25,15 @@ from mdcluster.md.kernel.device.takeover_file import (
     read_takeover_file,
     write_takeover_file,
 )
-from mdcluster.md.kernel.driver import KernelDriver
+from mdcluster.md.kernel.driver.calls import Threads
+from mdcluster.md.kernel.driver.driver import KernelDriver
+from mdcluster.md.kernel.driver.running import RunningArray
 from mdcluster.md.kernel.linux import ioctl, sysfs
 from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
 from mdcluster.md.kernel.parts.suspended_ranges import sysfs_writes_for_move
-from mdcluster.md.kernel.sync import KernelSync
-from mdcluster.workers import IoTimeoutError
+from mdcluster.md.kernel.sync.operation import KernelSync
+from mdcluster.md.results import ArrayBusyError, DriverError, HungError
+from mdcluster.scheduling.workers import IoTimeoutError
 from tests.unit.limits import LIMIT_MS, LIMIT_S
 from tests.unit.md.driver_suite import ARRAY, SIZE_SECTORS, array, wait_until
 
@@ -331,7 +331,7 @@ async def test_stopping_an_open_array_gives_up_before_the_deadline(
     slept_s = []
     clock = SimpleNamespace(monotonic=lambda: sum(slept_s), sleep=slept_s.append)
     monkeypatch.setattr(kernel_array, "time", clock)
-    monkeypatch.setattr("mdcluster.md.kernel._driver.running.CLOSE_WAIT_S", 2 * LIMIT_S)
+    monkeypatch.setattr("mdcluster.md.kernel.driver.running.CLOSE_WAIT_S", 2 * LIMIT_S)
     running = RunningArray(in_use, Threads(LIMIT_MS, LIMIT_MS))
     with pytest.raises(ArrayBusyError, match="open by a program"):
         await running.stop()

@@ -9,16 +9,15 @@ import pytest
 
 from mdcluster.core.model.array import ActiveSync, MemberState, Mismatch, SyncKind
 from mdcluster.core.rules.sync.bad_sectors import ranges_to_retry
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel import _stale_marks
-from mdcluster.md.kernel._bad_sectors import failed_reads, read_back
-from mdcluster.md.kernel._driver.members import Members
+from mdcluster.md.kernel.bad_sectors import failed_reads, read_back
 from mdcluster.md.kernel.device.attached_member import AttachedMember
-from mdcluster.md.kernel.parts import roles
+from mdcluster.md.kernel.driver.members import Members
+from mdcluster.md.kernel.parts import roles, stale_marks
 from mdcluster.md.kernel.parts.bad_blocks import BadBlocks
 from mdcluster.md.kernel.parts.userspace_copy import BadSectorError
-from mdcluster.md.kernel.sync import KernelSync
+from mdcluster.md.kernel.sync.operation import KernelSync
 from mdcluster.md.raid import geometry_of
+from mdcluster.md.results import DriverError
 from mdcluster.md.salvage import poison
 from tests.timings import TIMEOUT_S
 from tests.unit.md import driver_suite
@@ -135,7 +134,7 @@ def shape():
 
 
 def is_reloaded(shape, *commits):
-    marks = _stale_marks.StaleMarks(shape)
+    marks = stale_marks.StaleMarks(shape)
     for state in commits:
         marks.committed(state)
     marks.drop()
@@ -180,7 +179,7 @@ def test_marks_stay_unless_md_and_the_disks_agree(shape, name, value):
 
 
 def test_writes_stay_suspended_until_a_failed_load_has_succeeded(shape, monkeypatch):
-    monkeypatch.setattr(_stale_marks, "LOAD_RETRY_S", 0)
+    monkeypatch.setattr(stale_marks, "LOAD_RETRY_S", 0)
     suspended = []
 
     def load(*_):

@@ -9,16 +9,16 @@ import pytest
 
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.md.kernel._steady import was_left_steady
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.takeover_file import (
     TakeoverFile,
     read_takeover_file,
     write_takeover_file,
 )
-from mdcluster.md.kernel.driver import KernelDriver
+from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.md.kernel.error_gates.state import GatePhase, GatePolicy, GateState
 from mdcluster.md.kernel.linux import sysfs
+from mdcluster.md.kernel.parts.steady import was_left_steady
 from tests.unit.md.driver_suite import ARRAY, SIZE_SECTORS, array, device, member
 
 ME, PEER = (Incarnation(NodeId(name), "boot") for name in "ab")

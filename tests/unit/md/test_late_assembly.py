@@ -5,13 +5,13 @@ from threading import Event
 
 import pytest
 
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel._driver.arrays import Arrays
-from mdcluster.md.kernel._driver.calls import Threads
 from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.driver.arrays import Arrays
+from mdcluster.md.kernel.driver.calls import Threads
 from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePolicy
-from mdcluster.workers import IoTimeoutError
+from mdcluster.md.results import DriverError
+from mdcluster.scheduling.workers import IoTimeoutError
 from tests.unit.md.driver_suite import ARRAY, TIMEOUT_S, array
 
 
@@ -26,7 +26,7 @@ async def test_it_is_undone_before_the_next_attempt(tmp_path, monkeypatch, succe
             raise DriverError("the name is taken")
         in_kernel.append(target)
 
-    monkeypatch.setattr("mdcluster.md.kernel._driver.arrays._assemble", assemble)
+    monkeypatch.setattr("mdcluster.md.kernel.driver.arrays._assemble", assemble)
     monkeypatch.setattr(KernelArray, "stop", lambda target: in_kernel.remove(target))  # noqa: PLW0108
     threads = Threads(20, 5000)
     arrays = Arrays(threads, ErrorGates(GatePolicy(), enabled=False), tmp_path, tmp_path)

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from mdcluster.md.kernel._driver import arrays
+from mdcluster.md.kernel.driver import arrays
 
 PARAMETER = {"parameters/new_array": ""}
 LOADABLE = PARAMETER | {"holders": ""}

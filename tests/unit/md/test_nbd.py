@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from mdcluster.errors import MdclusterError
-from mdcluster.md.nbd import protocol as proto
-from mdcluster.md.nbd.protocol import (
+from mdcluster.md.embedded.nbd import protocol as proto
+from mdcluster.md.embedded.nbd.protocol import (
     Command,
     CommandFlag,
     ExportFlag,
@@ -29,7 +29,7 @@ from mdcluster.md.nbd.protocol import (
     OptionReply,
     Request,
 )
-from mdcluster.md.nbd.server import NbdLimits, NbdServer, NbdServerError
+from mdcluster.md.embedded.nbd.server import NbdLimits, NbdServer, NbdServerError
 from tests.nbd_client import (
     NbdClient,
     NbdConnectError,

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.md.nbd import protocol as proto
-from mdcluster.md.nbd.protocol import Command, CommandFlag, NbdProtocolError, Request
+from mdcluster.md.embedded.nbd import protocol as proto
+from mdcluster.md.embedded.nbd.protocol import Command, CommandFlag, NbdProtocolError, Request
 from tests.support import nbd_codec
 from tests.support.nbd_codec import Reply
 

@@ -12,8 +12,7 @@ from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberSta
 from mdcluster.core.model.changes import SetRaidDisks
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.rules.reshape import complete_resize, set_raid_disks
-from mdcluster.md._interface import Driver
-from mdcluster.md.driver import ArrayStatus, DriverError, MemberStatus
+from mdcluster.md.driver import Driver
 from mdcluster.md.plan import (
     Add,
     Fail,
@@ -29,6 +28,7 @@ from mdcluster.md.plan import (
     plan,
     run_steps,
 )
+from mdcluster.md.results import ArrayStatus, DriverError, MemberStatus
 from tests.unit.md.driver_suite import ARRAY, SIZE_SECTORS, array, device, member
 
 ME = Incarnation(NodeId("me"), "boot")

@@ -2,11 +2,11 @@
 
 import pytest
 
-from mdcluster import blockdev
-from mdcluster.config._short_timings import STORAGE_TIMINGS
+from mdcluster.config.short_timings import STORAGE_TIMINGS
 from mdcluster.core.timing import Timing
-from mdcluster.daemon._tuning.command_timeouts import lower_command_timeouts
-from mdcluster.md.kernel._queueing import limit_queueing
+from mdcluster.daemon.tuning.command_timeouts import lower_command_timeouts
+from mdcluster.host import blockdev
+from mdcluster.md.kernel.linux.queueing import limit_queueing
 
 ISCSI, NVME = "class/iscsi_session/session1", "class/nvme/nvme1"
 

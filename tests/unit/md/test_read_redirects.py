@@ -7,13 +7,13 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from mdcluster.core.model.array import ActiveSync, SyncKind
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel import _read_redirects
-from mdcluster.md.kernel.error_gates._redirect import Redirect, shared_reachability
+from mdcluster.md.kernel.driver import read_redirects
 from mdcluster.md.kernel.error_gates.device import GateDevice
+from mdcluster.md.kernel.error_gates.redirect import Redirect, shared_reachability
 from mdcluster.md.kernel.error_gates.state import Reachability
 from mdcluster.md.kernel.linux.dm import DmError
 from mdcluster.md.raid import geometry_of
+from mdcluster.md.results import DriverError
 from tests.timings import TIMEOUT_S
 from tests.unit.md.driver_suite import array
 
@@ -54,7 +54,7 @@ class Rig:
         self.restart_daemon()
 
     def restart_daemon(self):
-        self.redirects = _read_redirects.ReadRedirects(self.array)
+        self.redirects = read_redirects.ReadRedirects(self.array)
 
     def attach(self, members):
         self.array.table.members = {member.device: member for member in members}
@@ -78,8 +78,8 @@ class Rig:
 
 @pytest.fixture(autouse=True)
 def _reachable(monkeypatch):
-    monkeypatch.setattr(_read_redirects, "is_reachable", lambda _: True)
-    monkeypatch.setattr(_read_redirects, "END_WAIT_S", TIMEOUT_S)
+    monkeypatch.setattr(read_redirects, "is_reachable", lambda _: True)
+    monkeypatch.setattr(read_redirects, "END_WAIT_S", TIMEOUT_S)
 
 
 @pytest.mark.parametrize(

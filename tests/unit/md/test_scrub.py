@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import Mismatch
 from mdcluster.core.rules.sync.mismatches import MEMBER_NUMBERS_MAX, MISMATCHES_MAX, merged
-from mdcluster.md.driver import DriverError
+from mdcluster.md.results import DriverError
 from mdcluster.members import sector_backups
 from mdcluster.members.sector_backups import SectorBackups
 

@@ -8,21 +8,21 @@ import pytest
 
 import mdcluster
 from mdcluster.core.local.read_pinning import must_pin
-from mdcluster.core.model._syncs import ScrubPhase
 from mdcluster.core.model.array import ActiveSync, MemberState, Mismatch, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import AdoptArray
-from mdcluster.core.rules._copies.reads import (
+from mdcluster.core.model.syncs import ScrubPhase
+from mdcluster.core.rules.copies.reads import (
     copies_from_first,
     members_to_avoid,
     passed_over,
     sync_sources,
 )
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.core.rules.sync import _scrubs, mismatches
-from mdcluster.md._sector_sync import SectorSync
-from mdcluster.md.driver import DriverError
+from mdcluster.core.rules.copies.records import Copies
+from mdcluster.core.rules.sync import mismatches, scrubs
+from mdcluster.md.results import DriverError
 from mdcluster.md.salvage import PartialRead
 from mdcluster.md.scrub import Scrub
+from mdcluster.md.sector_sync import SectorSync
 from mdcluster.members import sector_backups
 from tests.unit.md.driver_suite import array, device, member, unfinished_repair
 
@@ -211,7 +211,7 @@ def test_a_recovery_after_a_crash_brings_the_data_that_applications_read(due):
 def test_only_the_trust_of_the_kept_half_outlasts_a_fork(dropped, kept, source):
     half = mirror(2, scrub=kept, active=False)
     change = AdoptArray(half.uuid, half, (), 0)
-    state = _scrubs.follow(mirror(2, scrub=dropped), half, change, level=7)
+    state = scrubs.follow(mirror(2, scrub=dropped), half, change, level=7)
     assert sync_sources(state) == {device(source)}
 
 
@@ -315,4 +315,4 @@ def test_a_mismatch_stays_listed_until_all_its_members_were_compared(kind):
 
 def test_only_the_records_make_permits():
     files = Path(mdcluster.__file__).parent.rglob("*.py")
-    assert {x.parent.name for x in files if re.search(r"\bPermit\(", x.read_text())} == {"_copies"}
+    assert {x.parent.name for x in files if re.search(r"\bPermit\(", x.read_text())} == {"copies"}

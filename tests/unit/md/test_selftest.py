@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel import selftest
-from mdcluster.md.kernel.selftest import Outcome, as_json, passed
-from mdcluster.md.kernel.selftest_fixtures import Fault, trial_state
+from mdcluster.md.kernel.selftest import checks
+from mdcluster.md.kernel.selftest.checks import Outcome, as_json, passed
+from mdcluster.md.kernel.selftest.fixtures import Fault, trial_state
 from mdcluster.md.raid import geometry_of
+from mdcluster.md.results import DriverError
 
 GOOD = Outcome("holds hold", True, "12 ms")
 BAD = Outcome("frozen stays frozen", False, "md has begun a resync")
@@ -48,23 +48,23 @@ def test_skipped_checks_alone_do_not_pass(outcomes: list[Outcome], good: bool) -
 def test_a_check_that_hangs_is_the_last(monkeypatch: pytest.MonkeyPatch) -> None:
     tried = []
 
-    def in_time(name: str, check: selftest.Check, *, breakable: bool) -> Outcome:
+    def in_time(name: str, check: checks.Check, *, breakable: bool) -> Outcome:
         tried.append(name)
-        return selftest.HungOutcome(name, False, "any words")
+        return checks.HungOutcome(name, False, "any words")
 
-    monkeypatch.setattr(selftest, "_missing_prerequisite", lambda: "")
-    monkeypatch.setattr(selftest, "is_installed", lambda tool: True)
-    monkeypatch.setattr(selftest, "_run_with_timeout", in_time)
-    assert len(list(selftest.self_test())) == len(tried) == 1
+    monkeypatch.setattr(checks, "_missing_prerequisite", lambda: "")
+    monkeypatch.setattr(checks, "is_installed", lambda tool: True)
+    monkeypatch.setattr(checks, "_run_with_timeout", in_time)
+    assert len(list(checks.self_test())) == len(tried) == 1
 
 
 def test_a_check_that_fails_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
     def no_bench(**_: object) -> None:
         raise DriverError("losetup: no free loop device")
 
-    monkeypatch.setattr(selftest, "_trial_array", no_bench)
-    outcome = selftest._run_with_timeout(
-        "holds hold", selftest.suspended_range_blocks_writes, breakable=False
+    monkeypatch.setattr(checks, "_trial_array", no_bench)
+    outcome = checks._run_with_timeout(
+        "holds hold", checks.suspended_range_blocks_writes, breakable=False
     )
     assert outcome == Outcome("holds hold", False, "losetup: no free loop device")
 

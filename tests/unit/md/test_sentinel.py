@@ -10,7 +10,7 @@ import pytest
 
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.md.kernel import poll_thread
-from mdcluster.md.kernel.array_watcher import ArrayWatcher
+from mdcluster.md.kernel.watch.array_watcher import ArrayWatcher
 from tests.unit.md.driver_suite import TIMEOUT_S
 
 

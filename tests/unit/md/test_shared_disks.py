@@ -29,9 +29,9 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.geometry import needs_sync, survives_without
-from mdcluster.md import io_threads
-from mdcluster.md.driver import DriverError
-from mdcluster.md.faults import Direction, IoPurpose
+from mdcluster.md.io import threads
+from mdcluster.md.io.faults import Direction, IoPurpose
+from mdcluster.md.results import DriverError
 from tests.unit.md.driver_suite import ARRAY, DATA_OFFSET_SECTORS, THREE_COPIES, array
 from tests.unit.md.shared_disks import Disks
 from tests.unit.md.shared_hosts import Hosts
@@ -191,7 +191,7 @@ async def test_no_world_loses_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """Set `MDCLUSTER_WORLDS=first:end` to run other seeds."""
-    monkeypatch.setattr(io_threads, "spawn", lambda work: work())  # Inline I/O makes runs repeat.
+    monkeypatch.setattr(threads, "spawn", lambda work: work())  # Inline I/O makes runs repeat.
     monkeypatch.setattr(os, "fdatasync", lambda _: None)  # Simulated crashes lose no page cache.
     monkeypatch.setattr(os, "RWF_DSYNC", 0, raising=False)
     world = World(tmp_path, seed)

@@ -9,21 +9,20 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster import blockdev
-from mdcluster._host import passthrough
 from mdcluster.control.arrays import MemberInfo
 from mdcluster.core.model.array import MemberState, SyncKind
-from mdcluster.md._thin import luns, map_policy, survey
-from mdcluster.md._thin.blank import BlankFinder
-from mdcluster.md._thin.map_policy import MapPolicy
-from mdcluster.md._thin.survey import Query, Survey, survey_member
-from mdcluster.md._thin.zeroes import parts_to_write
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel._thin_copy import ThinCopier
+from mdcluster.host import blockdev, passthrough
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.linux.dm import DmDevice
+from mdcluster.md.kernel.sync.thin_copy import ThinCopier
 from mdcluster.md.raid import Geometry, geometry_of
+from mdcluster.md.results import DriverError
 from mdcluster.md.scrub import Scrub
+from mdcluster.md.thin import luns, map_policy, survey
+from mdcluster.md.thin.blank import BlankFinder
+from mdcluster.md.thin.map_policy import MapPolicy
+from mdcluster.md.thin.survey import Query, Survey, survey_member
+from mdcluster.md.thin.zeroes import parts_to_write
 from mdcluster.status import write_caches
 from mdcluster.write_gate import WriteGateClosedError
 from tests.support.sparse import allocated_pages

@@ -13,7 +13,7 @@ import pytest
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.faults import Direction, IoPurpose
+from mdcluster.md.io.faults import Direction, IoPurpose
 from tests.unit.limits import LIMIT_S
 from tests.unit.md.embedded_lab import EmbeddedLab
 from tests.unit.md.trace_player import Player, TraceLine

@@ -2,14 +2,14 @@
 
 import pytest
 
-from mdcluster.md.kernel import _udev
+from mdcluster.md.kernel import udev
 from tests.unit.limits import LIMIT_S
 
 
 @pytest.fixture
 def udevadm(tmp_path, monkeypatch):
-    monkeypatch.setattr(_udev, "SYS", tmp_path)
-    monkeypatch.setattr(_udev, "QUEUE_FLAG", tmp_path / "queue")
+    monkeypatch.setattr(udev, "SYS", tmp_path)
+    monkeypatch.setattr(udev, "QUEUE_FLAG", tmp_path / "queue")
     monkeypatch.setenv("PATH", str(tmp_path))
     (tmp_path / "queue").touch()
     for name, version in (("md0", "1.2"), ("md_0", "external:mdcluster")):
@@ -25,9 +25,9 @@ def udevadm(tmp_path, monkeypatch):
 
 async def test_only_our_array_is_awaited_and_only_while_udev_is_busy(udevadm, tmp_path, caplog):
     udevadm(f'echo "$4" >>{tmp_path}/calls')
-    await _udev.settle("0")
+    await udev.settle("0")
     (tmp_path / "queue").unlink()
-    await _udev.settle("0")
+    await udev.settle("0")
     assert (tmp_path / "calls").read_text() == f"{tmp_path}/block/md_0\n"
     assert "disappear" not in caplog.text
 
@@ -41,8 +41,8 @@ async def test_only_our_array_is_awaited_and_only_while_udev_is_busy(udevadm, tm
     ],
 )
 async def test_a_broken_udev_only_warns(udevadm, monkeypatch, caplog, script, timeout_s, why):
-    monkeypatch.setattr(_udev, "SETTLE_TIMEOUT_S", timeout_s)
+    monkeypatch.setattr(udev, "SETTLE_TIMEOUT_S", timeout_s)
     if script:
         udevadm(script)
-    await _udev.settle("0")
+    await udev.settle("0")
     assert why in caplog.text

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.driver import ArrayStatus, DriverError, MemberLostError, MemberStatus, SyncStep
+from mdcluster.md.results import ArrayStatus, DriverError, MemberLostError, MemberStatus, SyncStep
 from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import WriteGateClosedError
 from tests.unit.md.driver_suite import (

@@ -32,9 +32,9 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.ids import DeviceId, Incarnation, NodeId
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.geometry import has_redundancy, needs_sync
-from mdcluster.md.driver import DriverError
 from mdcluster.md.plan import Step, plan, run_steps
 from mdcluster.md.raid import geometry_of
+from mdcluster.md.results import DriverError
 from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,

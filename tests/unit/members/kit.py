@@ -10,7 +10,6 @@ from uuid import UUID
 
 import pytest
 
-from mdcluster.blockdev import DiskIdentity
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import ArrayChange, CreateArray, NewMember
 from mdcluster.core.model.cluster import ClusterState, Entry, Voter
@@ -24,8 +23,9 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.timing import Timing
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import identity_of
-from mdcluster.members.members import MemberDisks
+from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.metadata import layout
 from mdcluster.metadata.scan import ScannedDevice as OnDisk
 from mdcluster.metadata.scan import read_member

@@ -13,21 +13,14 @@ from mdcluster.control.verbs import Verb
 from mdcluster.core.model.changes import DeviceClaim, FailMember, SetPaused, SplitMember, StopArray
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.model.reasons import Code
-from mdcluster.core.rules._copies import importing
-from mdcluster.core.rules._copies.records import Copies
-from mdcluster.core.rules._copies.twins import (
-    Answer,
-    Clone,
-    Original,
-    Sighting,
-    Undecided,
-    identify,
-)
+from mdcluster.core.rules.copies import importing
+from mdcluster.core.rules.copies.records import Copies
+from mdcluster.core.rules.copies.twins import Answer, Clone, Original, Sighting, Undecided, identify
 from mdcluster.core.rules.hints import restore_mirror_hint
 from mdcluster.core.rules.snapshots import new_snapshot
 from mdcluster.errors import RequestError
-from mdcluster.handlers._clone_monitor import clone_waits
-from mdcluster.members import _overwriting
+from mdcluster.handlers.clone_monitor import clone_waits
+from mdcluster.members import overwriting
 from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.errors import MembersError
 from mdcluster.requests.requests import RequestBuilder
@@ -86,7 +79,7 @@ async def test_a_clone_is_reported_and_erased_but_never_taken_for_the_member(tmp
     assert scan_device(clone).member_ids is None
     # A second path to the member passes for a clone until it is written.
     with pytest.raises(MembersError, match="another path"):
-        _overwriting.erase_metadata(a, replace(scan_device(a), twin=Clone(a)), host.gate.check)
+        overwriting.erase_metadata(a, replace(scan_device(a), twin=Clone(a)), host.gate.check)
     assert Path(a).read_bytes() == before
     renamed = shutil.move(a, f"{a}-renamed")
     with pytest.raises(RequestError, match="is not a member"):
@@ -258,4 +251,4 @@ def test_no_module_claims_or_erases_without_a_permit():
     sources = Path(mdcluster.__file__).parent.rglob("*.py")
     uses = re.compile(r"(?<![=\w])claim_disk\b|members\.erasing import")
     users = {path.name for path in sources if uses.search(path.read_text())}
-    assert users == {"claims.py", "_overwriting.py", "tables.py"}  # the last lists old names
+    assert users == {"claims.py", "overwriting.py", "tables.py"}  # the last lists old names

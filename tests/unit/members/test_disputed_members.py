@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import Mismatch, SyncKind
-from mdcluster.core.rules._copies.reads import sync_sources
+from mdcluster.core.rules.copies.reads import sync_sources
 from mdcluster.errors import RequestError
 from mdcluster.members.adoption import plan_adoption, read_plain_member
 from mdcluster.members.discovery.device_scan import scan_device

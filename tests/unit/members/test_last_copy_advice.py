@@ -7,11 +7,11 @@ import pytest
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.verbs import AdoptArgs, Verb
-from mdcluster.core.model._foreign_writes import ForeignWriteKind
 from mdcluster.core.model.changes import FailMember
+from mdcluster.core.model.foreign_writes import ForeignWriteKind
 from mdcluster.core.model.ids import ZERO_VERSION
-from mdcluster.core.rules._copies import overwritten
 from mdcluster.core.rules.arrays import apply_change
+from mdcluster.core.rules.copies import overwritten
 from mdcluster.members.foreign_writes import ExpectedMetadata, judge_metadata
 from mdcluster.requests.requests import RequestBuilder
 from mdcluster.status.health import HealthAssessment

@@ -453,7 +453,7 @@ async def test_a_disk_that_another_host_uses_is_not_taken(
     def busy(path: str) -> ExclusiveLock:
         raise MembersError(f"{path}: Device or resource busy")
 
-    monkeypatch.setattr("mdcluster.members._disks.verifying.lock_exclusive", busy)
+    monkeypatch.setattr("mdcluster.members.disks.verifying.lock_exclusive", busy)
     assert (await host.members.prepare(claims)).missing == ()  # This host wrote the nonces.
     missing = (await Host(tmp_path, 1).members.prepare(claims)).missing
     assert [device for device, _ in missing] == [kit.device(0), kit.device(1)]
@@ -879,7 +879,7 @@ async def test_a_hanging_device_delays_only_itself(
         await wait_until(lambda: begun == set(pair) and host.members.workers.running_calls == 1)
         with monkeypatch.context() as patch:  # A device's deadline has a clock of its own.
             later = SimpleNamespace(monotonic=lambda: time.monotonic() + LIMIT_S)
-            patch.setattr("mdcluster.workers.time", later)
+            patch.setattr("mdcluster.scheduling.workers.time", later)
             skip_time(LIMIT_S)
             written, failed = await writing
         assert written == (kit.device(0),)

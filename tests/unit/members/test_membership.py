@@ -11,17 +11,17 @@ import pytest
 
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.changes import DeviceClaim, FailMember, RemoveMember, StopArray
-from mdcluster.core.rules._copies.erasing import at_path_only
-from mdcluster.core.rules._copies.twins import Clone, Original
-from mdcluster.core.rules._copies.verdicts import OnlyClone, Unreachable
-from mdcluster.core.rules._forecast.facts import Flaw
-from mdcluster.daemon._forecast import members as member_check
+from mdcluster.core.rules.copies.erasing import at_path_only
+from mdcluster.core.rules.copies.twins import Clone, Original
+from mdcluster.core.rules.copies.verdicts import OnlyClone, Unreachable
+from mdcluster.core.rules.forecast.facts import Flaw
+from mdcluster.daemon.trials import members as member_check
 from mdcluster.errors import MdclusterError
-from mdcluster.members import _write_trial
-from mdcluster.members._disks import membership
-from mdcluster.members._marks import shows_mark, write_mark
+from mdcluster.members import write_trial
 from mdcluster.members.discovery import device_scan
 from mdcluster.members.discovery.device_scan import scan_device
+from mdcluster.members.disks import membership
+from mdcluster.members.marks import shows_mark, write_mark
 from mdcluster.members.slots import area_layout
 from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, Host
@@ -263,7 +263,7 @@ async def test_the_forecast_finds_a_readable_member_that_a_start_could_not_use(p
     assert await flaws() == []
     with monkeypatch.context() as patch:
         (pair.dev.parent / "ro").write_text("1\n")
-        patch.setattr(_write_trial, "sysfs_dir", {str(pair.member): pair.dev.parent}.get)
+        patch.setattr(write_trial, "sysfs_dir", {str(pair.member): pair.dev.parent}.get)
         assert await flaws() == [Flaw.READ_ONLY]
 
     def without_member(*args):  # Device mapper has taken the disk.

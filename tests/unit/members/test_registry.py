@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.blockdev import DiskIdentity
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery import registry as registry_module
 from mdcluster.members.discovery.device_scan import (
     DeviceScan,
@@ -29,7 +29,7 @@ from mdcluster.members.discovery.path_cache import save_path_cache
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.errors import MembersError
 from mdcluster.members.nonce_format import NONCE_BYTES, Nonce, decode_nonce, encode_nonce
-from mdcluster.workers import Workers
+from mdcluster.scheduling.workers import Workers
 from tests.unit.members import kit
 from tests.unit.members.kit import Host, image
 

@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from mdcluster._scheduler import Urgency, current_priority, with_urgency
 from mdcluster.core.model.changes import DeviceClaim
-from mdcluster.members.discovery import _scan_turns
 from mdcluster.members.discovery import registry as registry_module
-from mdcluster.members.discovery._scan_turns import ScanTurns
+from mdcluster.members.discovery import scan_turns
 from mdcluster.members.discovery.device_scan import scan_device
+from mdcluster.members.discovery.scan_turns import ScanTurns
+from mdcluster.scheduling.scheduler import Urgency, current_priority, with_urgency
 from tests.unit.members import kit
 from tests.unit.members.kit import Host, device, image
 
@@ -62,12 +62,12 @@ async def test_a_scan_is_as_urgent_as_the_most_urgent_caller_that_waits():
     assert entered == [Urgency.REPAIR]
 
 
-@pytest.mark.parametrize(("scan_s", "rest_s"), [(0.5, 4), (60, _scan_turns.REST_MAX_S)])
+@pytest.mark.parametrize(("scan_s", "rest_s"), [(0.5, 4), (60, scan_turns.REST_MAX_S)])
 async def test_only_background_callers_rest_between_scans(monkeypatch, scan_s, rest_s):
     turns, clock, sleep = ScanTurns(), Mock(**{"monotonic.return_value": 0}), AsyncMock()
-    monkeypatch.setattr(_scan_turns, "time", clock)
-    monkeypatch.setattr(_scan_turns, "asyncio", Mock(sleep=sleep))
-    monkeypatch.setattr(_scan_turns, "after_rush", after_rush := AsyncMock())
+    monkeypatch.setattr(scan_turns, "time", clock)
+    monkeypatch.setattr(scan_turns, "asyncio", Mock(sleep=sleep))
+    monkeypatch.setattr(scan_turns, "after_rush", after_rush := AsyncMock())
     with turns.scanning():
         clock.monotonic.return_value = scan_s
     for urgency in Urgency:

@@ -15,16 +15,16 @@ from mdcluster.core.model.array import LeaveRecord
 from mdcluster.core.model.cluster import Entry, HardState
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
 from mdcluster.core.timing import digest
-from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.device.takeover_file import TakeoverFile, read_takeover_file
+from mdcluster.md.results import DriverError
 from mdcluster.md.salvage import has_poison
 from mdcluster.members.leave_records import encode_record
 from mdcluster.members.nonce_format import Nonce, decode_nonce
 from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.metadata import cluster_area, rings
 from mdcluster.metadata.scan import read_member
+from mdcluster.runtime.journal.store import EntryRecord, HardStateRecord, Store
 from mdcluster.runtime.loop import CODEC
-from mdcluster.runtime.store import EntryRecord, HardStateRecord, Store
 from tests.cluster.images import data_area
 from tests.unit.members import kit
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.control.verbs import GrowArgs, Verb
-from mdcluster.core.model._foreign_writes import ForeignWriteKind
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.changes import FailMember
-from mdcluster.core.rules._copies import overwritten
+from mdcluster.core.model.foreign_writes import ForeignWriteKind
 from mdcluster.core.rules.arrays import apply_change
+from mdcluster.core.rules.copies import overwritten
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.requests.requests import RequestBuilder
 from mdcluster.status.health import HealthAssessment

@@ -6,9 +6,9 @@ import pytest
 
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.core.model.array import MemberState
-from mdcluster.core.rules._copies.records import Evidence, Finding
+from mdcluster.core.rules.copies.records import Evidence, Finding
 from mdcluster.md.activity import ActivitySample, RequestCounts
-from mdcluster.md.io_counters import IoCounters
+from mdcluster.md.io.counters import IoCounters
 from mdcluster.status.health import HealthAssessment
 from mdcluster.status.measurements import (
     FAILURE_EXPIRY_AFTER_SUCCESS_MS,

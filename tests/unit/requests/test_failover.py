@@ -8,38 +8,38 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from mdcluster.control._failover import settings_of
 from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.failover import settings_of
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
-from mdcluster.core.model import _failover as model
-from mdcluster.core.model._failover import Cause, FailoverConfig, Mode, Services, Stage, Volume
+from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import MoveFailover
 from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.failover import Cause, FailoverConfig, Mode, Services, Stage, Volume
 from mdcluster.core.model.features import required_level
 from mdcluster.core.model.reasons import Code
-from mdcluster.core.rules import _failover_policy as policy
-from mdcluster.core.rules._failover import change_failover
+from mdcluster.core.rules.failover import retries as policy
+from mdcluster.core.rules.failover.groups import change_failover
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError, RequestError
-from mdcluster.handlers._failover.candidates import arguments, warnings
-from mdcluster.handlers._failover.commands import FailoverCommands
-from mdcluster.handlers._failover.configuring import Checked, Configurator
-from mdcluster.handlers._failover.goals import Goal
+from mdcluster.failover.model.mount_warnings import mount_warnings
+from mdcluster.failover.model.stacks import Stack
+from mdcluster.handlers.failover.candidates import arguments, warnings
+from mdcluster.handlers.failover.commands import FailoverCommands
+from mdcluster.handlers.failover.configuring import Checked, Configurator
+from mdcluster.handlers.failover.goals import Goal
 from mdcluster.metrics.snapshot import metric_families
-from mdcluster.requests._failover.changes import arrays_to_search, new_config
-from mdcluster.requests._failover.mount_warnings import mount_warnings
-from mdcluster.requests._failover.stacks import Stack
+from mdcluster.requests.failover import arrays_to_search, new_config
 from mdcluster.status import views
-from mdcluster.status._failover.cures import adapt_wait
-from mdcluster.status._failover.groups import infos
+from mdcluster.status.failover.cures import adapt_wait
+from mdcluster.status.failover.groups import infos
 from mdcluster.status.health import HealthAssessment
 from mdcluster.status.request_options import request_options
 from mdcluster.status.speed import SyncSpeeds
-from mdcluster.tools.cli import _failover, grammar
+from mdcluster.tools.cli import failover, grammar
 from mdcluster.tools.cli.values import UsageError
-from mdcluster.tools.live.alerts import AlertDetector, ClusterPoll, MonitorOptions
 from mdcluster.tools.live.watch_view import WatchState, snapshot_text
+from mdcluster.tools.monitor.alerts import AlertDetector, ClusterPoll, MonitorOptions
 from mdcluster.wire.schema import STR_MAX_BYTES
 from tests.support.largest_array import uuid
 from tests.unit.requests import kit
@@ -83,7 +83,7 @@ def poll(group):
 
 def typed(options):
     command = grammar.parse(["--failover", "/dev/md/data", *shlex.split(options)])
-    return FailoverArgs("id", command.devices[0], **_failover.settings(command))
+    return FailoverArgs("id", command.devices[0], **failover.settings(command))
 
 
 def test_values_are_stored_in_their_canonical_form():

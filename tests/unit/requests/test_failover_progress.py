@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.control._failover import FailoverInfo
+from mdcluster.control.failover import FailoverInfo
 from mdcluster.control.server import ReplySink
-from mdcluster.handlers._failover import commands, configuring
+from mdcluster.handlers.failover import commands, configuring
 from tests.unit.requests import kit
 
 NEVER_MS = 10**9

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from mdcluster.control.verbs import FailoverArgs
-from mdcluster.core.model._failover import (
+from mdcluster.core.model.failover import (
     ArrayPart,
     Bind,
     FailoverConfig,
@@ -19,19 +19,19 @@ from mdcluster.core.model._failover import (
     Services,
     Volume,
 )
-from mdcluster.core.rules._forecast.facts import Remedy
-from mdcluster.daemon._failover import queries
-from mdcluster.daemon._failover.records import HostSetup, Spec, Transient
-from mdcluster.daemon._failover.records import Volume as AgentVolume
-from mdcluster.daemon._failover.stack import find_stack
+from mdcluster.core.rules.forecast.facts import Remedy
 from mdcluster.errors import MdclusterError, RequestError
-from mdcluster.handlers._failover.candidates import arguments
-from mdcluster.handlers._failover.live_changes import interruptions
-from mdcluster.handlers._failover.stacks import layer_name
-from mdcluster.requests._failover.changes import new_config
-from mdcluster.requests._failover.differences import difference
-from mdcluster.requests._failover.stacks import Outsider, Stack
-from mdcluster.tools.cli import _failover, grammar
+from mdcluster.failover.host.stack import find_stack
+from mdcluster.failover.model.differences import difference
+from mdcluster.failover.model.records import HostSetup, Spec, Transient
+from mdcluster.failover.model.records import Volume as AgentVolume
+from mdcluster.failover.model.stacks import Outsider, Stack
+from mdcluster.handlers.failover import queries
+from mdcluster.handlers.failover.candidates import arguments
+from mdcluster.handlers.failover.live_changes import interruptions
+from mdcluster.handlers.failover.stacks import layer_name
+from mdcluster.requests.failover import new_config
+from mdcluster.tools.cli import failover, grammar
 from mdcluster.wire.schema import STR_MAX_BYTES
 from tests.support.largest_array import uuid
 from tests.unit.requests import kit
@@ -73,7 +73,7 @@ def mounted(tmp_path):
 
 def configured(options, found=None, old=None, level=9):
     command = grammar.parse(["--failover", "data", *shlex.split(options)])
-    args = FailoverArgs("id", "data", **_failover.settings(command))
+    args = FailoverArgs("id", "data", **failover.settings(command))
     cluster = replace(
         kit.CLUSTER, level=level, failovers=(Group(FailoverConfig(old)),) if old else ()
     )

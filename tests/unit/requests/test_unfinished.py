@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.model._syncs import Scrub, ScrubPhase
 from mdcluster.core.model.array import MemberState
-from mdcluster.status import _unfinished
+from mdcluster.core.model.syncs import Scrub, ScrubPhase
+from mdcluster.status import unfinished
 from mdcluster.status.wait_ages import with_cures
-from mdcluster.tools.render._advice import in_order_of_action
+from mdcluster.tools.render.advice import in_order_of_action
 from tests.unit.requests import kit
 
 DUE = replace(kit.mirror(), scrub=Scrub(True, 0, 1, 2, 1))
@@ -27,7 +27,7 @@ ABANDONED = replace(DUE.scrub, phase=ScrubPhase.TRUSTED_LEFT)
     ],
 )
 def test_the_way_on_comes_before_cancelling(state, reason, options):
-    (wait,) = map(with_cures, _unfinished.waits(state))
+    (wait,) = map(with_cures, unfinished.waits(state))
     assert reason in wait.reason
     assert [x[1] for cure in wait.cures for x in cure.commands] == [*options, "--action=idle"]
     assert not in_order_of_action([wait], has_writer=False)[0].cures

@@ -35,7 +35,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cluster import Voter
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
-from mdcluster.md.driver import ArrayStatus
+from mdcluster.md.results import ArrayStatus
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.registry import ClusterMember
 from mdcluster.requests.requests import RequestBuilder

@@ -9,7 +9,7 @@ import pytest
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import CommitVersion
-from mdcluster.md.driver import MemberStatus
+from mdcluster.md.results import MemberStatus
 from mdcluster.runtime.effects.array_records import ArrayRecords
 from tests.unit.md.driver_suite import ARRAY, array, device, member
 

@@ -20,7 +20,7 @@ from mdcluster.core.messages import ReportRequest
 from mdcluster.core.model.cluster import HardState
 from mdcluster.core.model.ids import NodeId
 from mdcluster.runtime.effect_queue import EffectQueue, EffectQueueFullError
-from mdcluster.runtime.store import HardStateRecord, Record, StartRecord, StoreError
+from mdcluster.runtime.journal.store import HardStateRecord, Record, StartRecord, StoreError
 from tests.unit.limits import LIMIT_S
 
 ME, PEER = NodeId("me"), NodeId("peer")

@@ -55,9 +55,10 @@ from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.errors import MdclusterError
-from mdcluster.md._interface import Listener
-from mdcluster.md._no_kernel import WithoutKernel
-from mdcluster.md.driver import (
+from mdcluster.md.driver import Listener
+from mdcluster.md.embedded.no_kernel import WithoutKernel
+from mdcluster.md.plan import BeforeRunHook
+from mdcluster.md.results import (
     ArrayBusyError,
     ArrayStatus,
     DriverError,
@@ -65,11 +66,10 @@ from mdcluster.md.driver import (
     MemberStatus,
     SyncStep,
 )
-from mdcluster.md.plan import BeforeRunHook
-from mdcluster.members.members import FoundDevices
+from mdcluster.members.disks.member_disks import FoundDevices
 from mdcluster.runtime.effects.array_records import UNCLEAN_STOP_MESSAGE
 from mdcluster.runtime.effects.executor import Executor
-from mdcluster.workers import IoTimeoutError
+from mdcluster.scheduling.workers import IoTimeoutError
 from tests.unit.limits import LIMIT_S
 
 ARRAY, DEVICE = ArrayId("array"), DeviceId("device")
@@ -317,7 +317,7 @@ async def test_effects_that_resume_writes_are_retried_while_md_is_slow(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, effect: Effect, call: str
 ) -> None:
     """The core does not repeat these effects, so the executor must retry while md is slow."""
-    monkeypatch.setattr("mdcluster.runtime.effects._executor.runner.RETRY_MIN_S", 0.001)
+    monkeypatch.setattr("mdcluster.runtime.effects.runner.RETRY_MIN_S", 0.001)
     rig.driver.errors[call] = IoTimeoutError("an earlier access has not returned yet")
     rig.start(effect, SampleMemberStates(ARRAY))
     await rig.wait_until(lambda: rig.driver.calls.count(call) > 2)
@@ -713,7 +713,7 @@ async def test_a_failed_sync_start_is_reported_by_the_first_limit(rig: Rig) -> N
 async def test_a_sync_that_does_not_stop_is_asked_until_it_does(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mdcluster.runtime.effects._executor.syncs.STOP_RETRY_MIN_S", 0.01)
+    monkeypatch.setattr("mdcluster.runtime.effects.syncs.STOP_RETRY_MIN_S", 0.01)
     rig.driver.errors["stop_sync"] = DriverError("busy")
     rig.start(StopSync(ARRAY, 7))
     await rig.wait_until(lambda: rig.driver.calls.count("stop_sync") == 3)
@@ -729,7 +729,7 @@ async def test_a_sync_that_does_not_stop_is_asked_until_it_does(
 async def test_an_md_that_never_stops_copying_is_a_hang(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mdcluster.runtime.effects._executor.syncs.STOP_RETRY_MIN_S", 0.01)
+    monkeypatch.setattr("mdcluster.runtime.effects.syncs.STOP_RETRY_MIN_S", 0.01)
     rig.driver.errors["stop_sync"] = HungError("md is stuck")
     rig.start(StopSync(ARRAY, 7))
     await rig.wait_until(lambda: rig.driver.calls.count("stop_sync") == 3)

@@ -16,11 +16,11 @@ from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.md.driver import DriverError
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.faults import Direction, FaultInjector, IoPurpose
-from mdcluster.md.nbd.protocol import NbdError
+from mdcluster.md.embedded.nbd.protocol import NbdError
+from mdcluster.md.io.faults import Direction, FaultInjector, IoPurpose
 from mdcluster.md.open import OpenedDriver, kernel_boot_id, open_driver
+from mdcluster.md.results import DriverError
 from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.write_gate import WriteGate
 from tests.nbd_client import NbdClient

@@ -34,8 +34,8 @@ from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime import observe
+from mdcluster.runtime.journal.store import Record, StoreError
 from mdcluster.runtime.loop import CODEC, Runtime
-from mdcluster.runtime.store import Record, StoreError
 from mdcluster.write_gate import WriteGateClosedError
 from tests.support.runtime_rig import ME, PEER, Rig, rig
 

@@ -10,8 +10,8 @@ from mdcluster.control.history import HistoryEntry
 from mdcluster.core.model.array import MemberState, Snapshot
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.formatting import format_utc
-from mdcluster.handlers import _member_failures
-from mdcluster.handlers._member_failures import (
+from mdcluster.handlers import member_failures
+from mdcluster.handlers.member_failures import (
     RECENT_S,
     MemberFailures,
     recorded_failures,
@@ -80,7 +80,7 @@ class Node:
 def node(monkeypatch):
     made = Node()
     clock = SimpleNamespace(time=lambda: made.now_s, monotonic=lambda: made.now_s)
-    monkeypatch.setattr(_member_failures, "time", clock)
+    monkeypatch.setattr(member_failures, "time", clock)
     return made
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.model.ids import NodeId
-from mdcluster.daemon.sdnotify import SystemdNotifier
+from mdcluster.host.sdnotify import SystemdNotifier
 from mdcluster.runtime import observe
 from mdcluster.runtime.observe import JsonFormatter, TextFormatter
 from tests.unit.limits import LIMIT_S

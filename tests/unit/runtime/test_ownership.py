@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.core.model._foreign_writes import ForeignWrite, ForeignWriteKind
-from mdcluster.core.rules._copies.records import Finding
+from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
+from mdcluster.core.rules.copies.records import Finding
 from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.runtime.effects import header_poll
 from mdcluster.runtime.effects.header_poll import HeaderPoller

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from mdcluster.runtime._poll_budget import PollBudget
+from mdcluster.runtime.poll_budget import PollBudget
 
 
 @pytest.mark.parametrize(("cost_s", "period_s"), [(0.001, 1), (0.1, 5), (3, 10)])

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from mdcluster.runtime._poll_schedule import IN_USE_TICKS, PollSchedule
+from mdcluster.runtime.effects.poll_schedule import IN_USE_TICKS, PollSchedule
 
 ARRAYS = [f"r{number}" for number in range(512)]
 

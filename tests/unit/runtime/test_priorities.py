@@ -7,11 +7,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from mdcluster._scheduler import Urgency, current_priority
 from mdcluster.core import effects
 from mdcluster.core.model.changes import DeviceClaim, FailMember
-from mdcluster.runtime.effects._executor.priorities import Cause, Priorities, urgency_of_commit
-from mdcluster.runtime.effects._executor.runner import Runner
+from mdcluster.runtime.effects.priorities import Cause, Priorities, urgency_of_commit
+from mdcluster.runtime.effects.runner import Runner
+from mdcluster.scheduling.scheduler import Urgency, current_priority
 from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, device, entry
 

@@ -11,8 +11,8 @@ from mdcluster.core.events import ShutdownRequested
 from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.core.model.changes import BeginSync, FailMember, StartArray, StopArray
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
-from mdcluster.md.faults import Direction, IoPurpose
-from mdcluster.md.nbd.protocol import NbdError
+from mdcluster.md.embedded.nbd.protocol import NbdError
+from mdcluster.md.io.faults import Direction, IoPurpose
 from tests.support.single_node import (
     BLOCK,
     ME,

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 from mdcluster.core import events
 from mdcluster.core.model.array import Snapshot
-from mdcluster.runtime.effects._snapshot_watch import SnapshotWatch
+from mdcluster.runtime.effects.snapshot_watch import SnapshotWatch
 from mdcluster.runtime.effects.work_queues import WorkQueues
 from tests.unit.requests import kit
 

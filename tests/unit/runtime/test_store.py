@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState, Voter
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, NodeId
-from mdcluster.runtime import store as store_module
-from mdcluster.runtime.store import (
+from mdcluster.runtime.journal import store as store_module
+from mdcluster.runtime.journal.store import (
     FIRST_FORMAT_HEADER,
     MAGIC,
     EntryRecord,

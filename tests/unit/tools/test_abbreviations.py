@@ -3,8 +3,8 @@
 import pytest
 
 from mdcluster.tools.cli import grammar, usage
-from mdcluster.tools.cli._suggestions import DESTRUCTIVE_OPTIONS, similar_options
 from mdcluster.tools.cli.options import OptionKind, OptionSupport
+from mdcluster.tools.cli.suggestions import DESTRUCTIVE_OPTIONS, similar_options
 from mdcluster.tools.cli.table import OPTIONS, OPTIONS_BY_RELEASE, SYNONYMS
 from mdcluster.tools.cli.values import UsageError
 

@@ -5,22 +5,21 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.control._monitors import Channel, MonitorsData
 from mdcluster.control.access import Caller
 from mdcluster.control.client import RefusedError
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import STR_MAX, from_json
+from mdcluster.control.monitors import Channel, MonitorsData
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import NodeInfo, NodeRole
 from mdcluster.control.verbs import MonitorsArgs, Verb
-from mdcluster.handlers import _monitor_reports
+from mdcluster.handlers import monitor_reports
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.tools.commands.doctor import _monitor_advice
-from mdcluster.tools.live import _courier
-from mdcluster.tools.live._alerting import backlog, retries
-from mdcluster.tools.live._alerting.reminders import INTERVAL_MS, Reminders
-from mdcluster.tools.live.alerts import Alert, ClusterPoll, MonitorOptions
-from mdcluster.tools.live.delivery import AlertChannels, AlertSender
+from mdcluster.tools.monitor import backlog, courier, retries
+from mdcluster.tools.monitor.alerts import Alert, ClusterPoll, MonitorOptions
+from mdcluster.tools.monitor.delivery import AlertChannels, AlertSender
+from mdcluster.tools.monitor.reminders import INTERVAL_MS, Reminders
 from tests.unit.control.samples import MDSTAT, STATUS
 
 FAIL, DEGRADED = Alert("Fail", "/dev/md/r", "/dev/sdb"), Alert("DegradedArray", "/dev/md/r")
@@ -43,7 +42,7 @@ class World:
     def start_daemon(self, name):
         self.calls[name] = RemoteCalls(name, lambda to, x: not self.calls[to].receive(name, x))
         view = SimpleNamespace(name=name, up=set("abc"), me=SimpleNamespace(node=name))
-        self.daemons[name] = _monitor_reports.MonitorReports(self.calls[name], lambda: view)
+        self.daemons[name] = monitor_reports.MonitorReports(self.calls[name], lambda: view)
 
     def downgrade_daemon(self, name):
         self.calls[name].methods.clear()
@@ -69,7 +68,7 @@ class World:
 
     def start_with(self, name, sender, options=ALL, caller=ROOT, everywhere=False):
         client = SimpleNamespace(query=lambda _verb, args, _type: self.ask(name, args, caller))
-        self.monitors[name] = _courier.Courier(
+        self.monitors[name] = courier.Courier(
             sender, client, options, self.warnings.append, everywhere=everywhere
         )
 
@@ -98,7 +97,7 @@ class World:
 @pytest.fixture
 def world(monkeypatch):
     made = SimpleNamespace(now_ms=1)
-    for module in (_courier, _monitor_reports):
+    for module in (courier, monitor_reports):
         monkeypatch.setattr(module, "boottime_ms", lambda: made.now_ms)
     with asyncio.Runner() as runner:
         made = World(runner)

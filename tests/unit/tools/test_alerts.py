@@ -14,7 +14,8 @@ from mdcluster.control.arrays import (
     WaitInfo,
 )
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
-from mdcluster.tools.live.alerts import (
+from mdcluster.tools.mdadm import mdadmconf
+from mdcluster.tools.monitor.alerts import (
     DAEMON_LOST_ALERT_MS,
     KEPT_ALERTS_MAX,
     NO_WRITER_ALERT_MS,
@@ -26,7 +27,6 @@ from mdcluster.tools.live.alerts import (
     MonitorOptions,
     Outbox,
 )
-from mdcluster.tools.mdadm import mdadmconf
 from tests.unit.control.samples import MDSTAT, STATUS
 
 GOOD = (

@@ -4,8 +4,8 @@ import pytest
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import WhyData
-from mdcluster.core.leader.waits import fencing_hint
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.writer.waits import fencing_hint
 from mdcluster.status.wait_ages import with_cures
 from mdcluster.tools.render.causes import group_by_cause
 from mdcluster.tools.render.cluster import why_text

@@ -6,23 +6,23 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster import blockdev
 from mdcluster.config.clusterips import parse_cluster_file
 from mdcluster.config.flat_settings import changed_keys
 from mdcluster.config.settings import parse_settings
-from mdcluster.control._forecast import ForecastState, ForecastStatus
 from mdcluster.control.checkup import Checkup, MemberPaths, PowerStatus, Topic, warnings
 from mdcluster.control.client import RefusedError
+from mdcluster.control.forecast import ForecastState, ForecastStatus
 from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounters
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole, QuorumInfo
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.daemon.checks import host
-from mdcluster.daemon.checks._voting_only import only_votes
 from mdcluster.daemon.checks.config import configuration_findings
+from mdcluster.daemon.checks.voting_only import only_votes
 from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.fence import checks
+from mdcluster.host import blockdev
 from mdcluster.tools import mdcadm
 from mdcluster.tools.commands import doctor, fence_test
 from mdcluster.tools.commands.doctor import NodeCheckup

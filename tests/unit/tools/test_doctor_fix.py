@@ -8,17 +8,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster import blockdev
 from mdcluster.config.settings import parse_settings
 from mdcluster.control.json_records import to_json
 from mdcluster.control.provision import CommandResult, ConfigFile, HostSurvey
-from mdcluster.daemon._tuning import apply
-from mdcluster.daemon.checks import _advice
+from mdcluster.daemon import host_changes
+from mdcluster.daemon.checks import advice as advice_module
 from mdcluster.daemon.checks import host as host_checks
-from mdcluster.daemon.provision import _remedies, system
+from mdcluster.daemon.provision import remedies
 from mdcluster.daemon.provision.host import LocalHost
-from mdcluster.fence._reservations import power_loss
-from mdcluster.fence._reservations.power_loss import KeyPersistence
+from mdcluster.daemon.tuning import apply
+from mdcluster.fence.reservations import power_loss
+from mdcluster.fence.reservations.power_loss import KeyPersistence
+from mdcluster.host import blockdev
 from mdcluster.tools import mdcadm
 from mdcluster.tools.setup import create, node_changes
 from mdcluster.tools.setup.hosts import HostSession, Sessions
@@ -69,7 +70,7 @@ class Host(HostSession):
         return self.results.get(command[-1], CommandResult(0, doctor, ""))
 
     def advice(self, settings=""):
-        return "\n".join(x.text for x in _advice.advice(parse_settings(self.toml + settings)))
+        return "\n".join(x.text for x in advice_module.advice(parse_settings(self.toml + settings)))
 
 
 @pytest.fixture
@@ -77,12 +78,12 @@ def host(tmp_path, monkeypatch):
     made = Host(tmp_path)
     for module in (blockdev, host_checks):
         monkeypatch.setattr(module, "sysfs_dir", lambda _: tmp_path / "sys/disk")
-    for module in (_advice, host_checks):
+    for module in (advice_module, host_checks):
         monkeypatch.setattr(module, "kernel_version", lambda: (6, 12))
     monkeypatch.setattr(host_checks, "ROOT", tmp_path)
-    monkeypatch.setattr(system, "run", made.run)
+    monkeypatch.setattr(host_changes, "run", made.run)
     monkeypatch.setattr(Sessions, "open", lambda *_: made)
-    monkeypatch.setattr(_remedies, "scan_device", lambda _: SimpleNamespace(member_ids=(1, 2)))
+    monkeypatch.setattr(remedies, "scan_device", lambda _: SimpleNamespace(member_ids=(1, 2)))
     return made
 
 
@@ -187,7 +188,7 @@ def test_a_terminal_is_asked_for_each_cure(host, monkeypatch):
 
 def test_a_former_member_is_left_alone(host, monkeypatch):
     host.put(UNSAFE)
-    monkeypatch.setattr(_remedies, "scan_device", lambda _: SimpleNamespace(member_ids=None))
+    monkeypatch.setattr(remedies, "scan_device", lambda _: SimpleNamespace(member_ids=None))
     assert fix("--yes") == 0 and not host.written()
 
 
@@ -298,7 +299,7 @@ def test_a_watchdog_in_a_virtual_machine(host):
 )
 def test_an_agent_that_takes_a_suspended_guest_for_off(host, agent, more, is_advised):
     text = f"[fence]\nagent.command='/usr/sbin/{agent}'\n{more}"
-    for_setup = _advice.manual_advice(parse_settings(host.toml + text), ())
+    for_setup = advice_module.manual_advice(parse_settings(host.toml + text), ())
     assert ("suspended" in host.advice(text)) == is_advised
     assert any("suspended" in one.text for one in for_setup) == is_advised
 
@@ -321,7 +322,7 @@ def test_nvme_with_two_paths(host):
 
 
 def test_a_vendor_kernel(host, monkeypatch):
-    monkeypatch.setattr(_advice, "kernel_version", lambda: (5, 14))
+    monkeypatch.setattr(advice_module, "kernel_version", lambda: (5, 14))
     assert "by its version number" in host.advice()
 
 
@@ -329,4 +330,4 @@ def test_a_vendor_kernel(host, monkeypatch):
 def test_a_refused_priority_and_memory_lock(host, monkeypatch, policy, kib, count):
     monkeypatch.setattr(os, "sched_getscheduler", lambda _: policy)
     host.put({"proc/self/status": f"Name:\tx\nVmLck:\t   {kib} kB\n"})
-    assert [x.topic for x in _advice.daemon_advice(host.local.settings)] == ["host"] * count
+    assert [x.topic for x in advice_module.daemon_advice(host.local.settings)] == ["host"] * count

@@ -15,8 +15,8 @@ from mdcluster.control.status import WhyData
 from mdcluster.formatting import format_utc
 from mdcluster.tools import mdcadm
 from mdcluster.tools.live import stream
-from mdcluster.tools.live.alerts import Alert
-from mdcluster.tools.live.delivery import as_dict
+from mdcluster.tools.monitor.alerts import Alert
+from mdcluster.tools.monitor.delivery import as_dict
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS, DETAIL, MDSTAT, STATUS
 from tests.unit.tools import schemas

@@ -7,13 +7,13 @@ import pytest
 
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.status import WhyData
-from mdcluster.core.leader.waits import fencing_hint
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.writer.waits import fencing_hint
 from mdcluster.handlers.health_monitor import with_paths_in_advice
 from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.status.wait_ages import with_cures
-from mdcluster.tools._layout import message_lines
+from mdcluster.tools.layout import message_lines
 from mdcluster.tools.output import Output
 from mdcluster.tools.render.cluster import cluster_text, why_text
 from mdcluster.tools.render.detail import detail_text

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from mdcluster.tools import mdcadm
-from mdcluster.tools.live import delivery
-from mdcluster.tools.live.alerts import Alert
+from mdcluster.tools.monitor import delivery
+from mdcluster.tools.monitor.alerts import Alert
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import MDSTAT, STATUS
 from tests.unit.limits import LIMIT_S
@@ -75,7 +75,7 @@ def test_mail(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
     kept = tmp_path / "mail"
     sendmail = script(tmp_path / "sendmail", f"cat >> {kept}")
     ways = delivery.AlertChannels(mail="root", sendmail=(str(sendmail), "-t"))
-    monkeypatch.setattr("mdcluster.tools.live.monitor.AlertChannels", lambda *a: ways)
+    monkeypatch.setattr("mdcluster.tools.monitor.command.AlertChannels", lambda *a: ways)
     assert call(path, "--monitor", "--oneshot", "data", "-m", "root") == 0
     head, _, body = kept.read_text().partition("\n\n")
     assert head.splitlines() == [

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.control._routine_waits import ROUTINE_MS, notable_reasons
 from mdcluster.control.arrays import SyncState, WaitInfo, WaitResult
 from mdcluster.control.protocol import Request
+from mdcluster.control.routine_waits import ROUTINE_MS, notable_reasons
 from mdcluster.control.server import ReplySink
 from mdcluster.tools.output import Output
 from mdcluster.tools.render.progress import LineProgress

@@ -686,7 +686,7 @@ def test_changes_import_little():
 
 
 def test_the_executable_fails_a_member_without_the_modules_of_reports(path: Path) -> None:
-    script = "import sys; from mdcluster._launch import mdcadm; print(mdcadm(), *sys.modules)"
+    script = "import sys; from mdcluster.launch import mdcadm; print(mdcadm(), *sys.modules)"
     command = [sys.executable, "-c", script, f"--socket={path}", "data", "--fail", "/dev/sdb"]
     with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
         code, *loaded = subprocess.check_output(command, text=True, timeout=LIMIT_S).split()

@@ -13,8 +13,6 @@ from typing import Any
 import pytest
 from rich.text import Text
 
-from mdcluster.control._failover import FailoverInfo
-from mdcluster.control._forecast import ForecastStatus
 from mdcluster.control.arrays import (
     Health,
     MdstatData,
@@ -24,13 +22,15 @@ from mdcluster.control.arrays import (
     WaitInfo,
 )
 from mdcluster.control.event_kinds import KINDS
+from mdcluster.control.failover import FailoverInfo
+from mdcluster.control.forecast import ForecastStatus
 from mdcluster.control.history import HistoryData, HistoryEntry
 from mdcluster.control.protocol import EventLine, Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import NodeInfo, NodeRole, QuorumInfo
-from mdcluster.core.leader.waits import fencing_hint
 from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.writer.waits import fencing_hint
 from mdcluster.tools.live import watch
 from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.live.screen import Screen

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.tools.live import monitor
-from mdcluster.tools.live._alerting.array_cache import ArrayCache
+from mdcluster.tools.monitor import command
+from mdcluster.tools.monitor.array_cache import ArrayCache
 
 EVERY_POLL = [*range(0, 65, 5)]
 
@@ -41,11 +41,11 @@ def test_many_arrays_are_fetched_after_a_change(arrays, sync, event, problem, ex
 @pytest.mark.parametrize(("event", "expected_s"), [("committed", 5), ("changed", 1.5)])
 def test_only_a_change_brings_the_next_poll_forward(monkeypatch, event, expected_s):
     clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s)
-    monkeypatch.setattr(monitor, "time", clock)
+    monkeypatch.setattr(command, "time", clock)
 
     def wait(_):
         clock.now_s += 0.5
         return [SimpleNamespace(event=event)], []
 
-    monitor._wait_for_change(SimpleNamespace(wait_for_events=wait), ArrayCache(tuple), 5)
+    command._wait_for_change(SimpleNamespace(wait_for_events=wait), ArrayCache(tuple), 5)
     assert clock.now_s == expected_s

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from mdcluster.mesh.hello import Greeting
+from mdcluster.runtime.journal.store import Batch
 from mdcluster.runtime.loop import WIRE_CLASSES
-from mdcluster.runtime.store import Batch
 from tests.support.fingerprint import fingerprint
 from tests.unit.wire import samples as s
 

@@ -9,9 +9,9 @@ from uuid import UUID
 import pytest
 
 from mdcluster.core.effects import AccessWitness
-from mdcluster.core.model._failover import GROUPS_MAX
+from mdcluster.core.model.failover import GROUPS_MAX
 from mdcluster.core.model.witness import Bid, WitnessRecord
-from mdcluster.core.rules._standing import SURVEYED_MEMBERS_MAX
+from mdcluster.core.rules.standing import SURVEYED_MEMBERS_MAX
 from mdcluster.tools import mdcadm, mdcinspect
 from mdcluster.witness.client import CODEC, WitnessClient, WitnessError
 from mdcluster.witness.disk import MIB, SLOTS_OFFSET_BYTES, QuorumDisk

@@ -14,7 +14,7 @@ from mdcluster.core.model.ids import ARRAYS_MAX, RECENT_PROPOSALS_MAX
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 from mdcluster.tools import mdcinspect
 from mdcluster.wire.codec import Codec
-from mdcluster.witness import _log
+from mdcluster.witness import log
 from mdcluster.witness.client import CODEC, Register, WitnessClient, WitnessError
 from mdcluster.witness.disk import MIB, SIZE_BYTES, QuorumDisk
 from mdcluster.witness.initialize import initialize
@@ -86,7 +86,7 @@ def test_a_commit_among_512_much_used_arrays_writes_one_block_and_a_heartbeat_no
     rng, client = random.Random(1), connect()
     commits = large(ARRAYS_MAX, proposal_id=lambda: str(UUID(bytes=rng.randbytes(16))))
     first = store(client, commits)
-    assert _log.PIECE_MAX_BYTES < first.snapshot_bytes < _log.SIZE_MAX_BYTES // 2
+    assert log.PIECE_MAX_BYTES < first.snapshot_bytes < log.SIZE_MAX_BYTES // 2
     assert store(client, commits) == replace(first, serial=first.serial + 1)
     second = store(client, commits := commit(commits, 7))
     assert second.snapshot_count == first.snapshot_count
@@ -114,7 +114,7 @@ def test_released_daemons_can_read_the_register_of_a_cluster_that_may_have_any(d
 
 @pytest.mark.parametrize("changed", [1, 66], ids=["append", "new log"])
 def test_a_torn_write_at_any_point_leaves_the_old_or_the_new_commits(disk, changed, monkeypatch):
-    monkeypatch.setattr(_log, "PIECE_MAX_BYTES", 4096)
+    monkeypatch.setattr(log, "PIECE_MAX_BYTES", 4096)
     found = []
     while not any(found):
         client, calls = on_disk(disk), itertools.count()
@@ -140,7 +140,7 @@ def test_a_torn_write_at_any_point_leaves_the_old_or_the_new_commits(disk, chang
 @pytest.mark.extended
 @pytest.mark.parametrize("delayed", [0, 1])
 def test_a_piece_that_reaches_etcd_amid_a_later_log_changes_nothing(etcd, delayed, monkeypatch):
-    monkeypatch.setattr(_log, "PIECE_MAX_BYTES", 1024)
+    monkeypatch.setattr(log, "PIECE_MAX_BYTES", 1024)
     client, sent = etcd_witness.connect(etcd.url, cluster=f"late-{delayed}"), []
     store(client, old := large(64))
     post = client.backend._post
@@ -184,7 +184,7 @@ def test_a_timeout_costs_a_new_log_only_if_the_write_could_land_later(connect, h
 
 def test_a_full_log_is_replaced_and_too_many_commits_leave_the_old_ones(disk, monkeypatch):
     client, commits = on_disk(disk), large()
-    monkeypatch.setattr(_log, "SIZE_MAX_BYTES", store(client, commits).snapshot_bytes)
+    monkeypatch.setattr(log, "SIZE_MAX_BYTES", store(client, commits).snapshot_bytes)
     commits = commit(commits, 1)
     assert store(client, commits).snapshot_count == 2
     with pytest.raises(WitnessError, match="do not fit"):
@@ -198,7 +198,7 @@ def test_damage_gives_no_vote_and_does_not_last(disk):
     poke(disk, 3 * MIB + 20, b"rot")
     with pytest.raises(WitnessError, match="damaged"):
         read(on_disk(disk))
-    store(client, commits := commit(commits, 1), _log.AGE_MAX_MS)
+    store(client, commits := commit(commits, 1), log.AGE_MAX_MS)
     assert read(on_disk(disk)).snapshot == commits
 
 

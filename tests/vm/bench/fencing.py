@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from mdcluster.config import _short_timings
+from mdcluster.config import short_timings
 from mdcluster.control.verbs import NodeArgs, Verb
 from mdcluster.core.timing import Timing
 from tests.bench.figures import Figure
@@ -33,7 +33,7 @@ AGENT = (
     "nodes.node1.plug = 'node1'\nnodes.node2.plug = 'node2'\n"
 )
 DEFAULT = {"device_timeout_ms": Timing().device_timeout_ms}
-SHORT = _short_timings.STORAGE_TIMINGS
+SHORT = short_timings.STORAGE_TIMINGS
 
 
 class Kind(NamedTuple):
@@ -51,7 +51,7 @@ KINDS = {
     "fence agent, short timings": Kind(AGENT, SHORT),
     "watchdog": Kind(WATCHDOG, DEFAULT | {"watchdog_ms": 10_000}, 57),
     "watchdog, short timings": Kind(
-        WATCHDOG, SHORT | {"watchdog_ms": _short_timings.WATCHDOG_MS}, 25
+        WATCHDOG, SHORT | {"watchdog_ms": short_timings.WATCHDOG_MS}, 25
     ),
 }
 

@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from mdcluster.core._watchdog_wait import spared_ms
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.watchdog_wait import spared_ms
 from tests.bench.figures import Figure
 from tests.blocks import BLOCK_BYTES
 from tests.cluster.images import differences

@@ -16,7 +16,7 @@ from threading import Thread
 from mdcluster.core.effects import WriteSuperblocks
 from mdcluster.core.env import Env
 from mdcluster.daemon import main
-from mdcluster.members.discovery._scan_turns import ScanTurns
+from mdcluster.members.discovery.scan_turns import ScanTurns
 
 KINDS = ("opens", "ioctls", "threads", "commits", "scans")
 _KIND_OF_AUDIT_EVENT = {

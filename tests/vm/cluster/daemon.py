@@ -10,7 +10,7 @@ from pathlib import Path
 
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.daemon import main
-from mdcluster.md.kernel.driver import KernelDriver
+from mdcluster.md.kernel.driver.driver import KernelDriver
 
 NO_SUSPEND_FLAG = Path("/run/lab/no-holds")
 _REAL_SUSPEND = KernelDriver.hold

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from itertools import groupby, pairwise, permutations
 from pathlib import Path
 
-from mdcluster.config import _short_timings
+from mdcluster.config import short_timings
 from tests.vm.cluster import sites
 from tests.vm.cluster.installed import SOFTDOG, InstalledCluster
 from tests.vm.cluster.recipes import LIMIT_S, shell
@@ -48,7 +48,7 @@ sh -ec '. /etc/log-in' d1 {BOX_OF["node1"]}
 sh -ec '. /etc/log-in' d2 {BOX_OF["node2"]}
 """
 SHORT_COMMAND_TIMEOUT = "echo 8000 | tee /sys/block/sd*/queue/io_timeout\n"
-WATCHDOGS_MS = {"watchdog": 10_000, "short watchdog": _short_timings.WATCHDOG_MS}
+WATCHDOGS_MS = {"watchdog": 10_000, "short watchdog": short_timings.WATCHDOG_MS}
 PREPARE_UNIT = """[Unit]
 Before=mdclusterd.service
 [Service]
@@ -88,7 +88,7 @@ class DatabaseCluster(InstalledCluster):
     def __init__(self, lab, fencing):
         super().__init__(lab.without("node3"), watchdog_ms=WATCHDOGS_MS.get(fencing, 0))
         if fencing == "short watchdog":
-            self.timing = _short_timings.STORAGE_TIMINGS
+            self.timing = short_timings.STORAGE_TIMINGS
             self.prepare_script += SHORT_COMMAND_TIMEOUT
         self._settings += sites.SITES
         self.fencing, self.outside = fencing, lab["node3"]

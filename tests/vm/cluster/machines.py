@@ -7,7 +7,7 @@ flash chip for UEFI variables. Its firmware is SeaBIOS nevertheless, which boots
 
 import time
 
-from mdcluster.daemon._guests.bundles import decode
+from mdcluster.failover.guests.bundles import decode
 from tests.vm.cluster import counter
 from tests.vm.cluster.installed import InstalledCluster, installed_lab_args
 from tests.vm.cluster.recipes import LIMIT_S, shell

@@ -2,7 +2,7 @@
 
 import random
 
-from mdcluster.fence.pr_commands import key_of
+from mdcluster.fence.reservations.commands import key_of
 from mdcluster.witness.initialize import initialize
 from tests.blocks import scattered_blocks
 from tests.cluster.images import data_area, superblock
@@ -37,7 +37,7 @@ class ReservationProof(Proof):
     def eval_on_lun(self, name, disk, call, **options):
         """Print the Python expression `call` on the node, with `lun` bound to the disk's `Lun`."""
         script = (
-            "from mdcluster.fence.pr_commands import Lun; "
+            "from mdcluster.fence.reservations.commands import Lun; "
             f"lun = Lun('/dev/mapper/{disk}'); print({call})"
         )
         return self.lab[name].run(["python3", "-c", script], timeout_s=TIMEOUT_S, **options)

@@ -16,10 +16,10 @@ from typing import Any, TypeVar
 
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.driver import KernelDriver
+from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePolicy
+from mdcluster.md.results import DriverError
 from mdcluster.metadata.bitmap_slot import strip_header
 from tests.unit.md.driver_lab import DriverLab
 from tests.unit.md.driver_suite import (

@@ -12,9 +12,9 @@ import pytest
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.fence.process import confirm_by_lock
 from mdcluster.fence.provider import Confirmed
-from mdcluster.md import aio
-from mdcluster.md.buffers import as_aligned
-from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
+from mdcluster.md.io import aio
+from mdcluster.md.io.buffers import as_aligned
+from mdcluster.md.io.member import IoSettings, MemberIo, TimedOutWrites
 from tests.unit.md.driver_suite import DATA_OFFSET_SECTORS, TIMEOUT_S
 from tests.vm.guest.kernel_lab import Disks
 
@@ -25,7 +25,7 @@ from pathlib import Path
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.fence.process import ProcessLock
 from mdcluster.md import aio
-from mdcluster.md.buffers import as_aligned
+from mdcluster.md.io.buffers import as_aligned
 lock = ProcessLock.acquire(Path(sys.argv[1]), {INCARNATION!r})
 fd, data = os.open(sys.argv[2], os.O_RDWR | os.O_DIRECT), as_aligned(b"x" * 4096)
 transfers = [aio.Transfer(fd, True, at, data) for at in (0, {DATA_OFFSET_SECTORS * 512})]

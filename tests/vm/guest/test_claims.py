@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.md.driver import DriverError
-from mdcluster.md.member_io import IoSettings, MemberIo, TimedOutWrites
+from mdcluster.md.io.member import IoSettings, MemberIo, TimedOutWrites
+from mdcluster.md.results import DriverError
 from tests.vm.guest.kernel_lab import Disks
 
 

@@ -12,18 +12,18 @@ from unittest.mock import Mock
 
 import pytest
 
-from mdcluster.blockdev import read_attribute
 from mdcluster.core.model.array import MemberState, SyncKind
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel import _deletion
-from mdcluster.md.kernel._bad_sectors.rewrite_log import logged_rewrites
+from mdcluster.host.blockdev import read_attribute
+from mdcluster.md.kernel.bad_sectors.rewrite_log import logged_rewrites
+from mdcluster.md.kernel.device import deletion
 from mdcluster.md.kernel.error_gates.device import GateDevice
 from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.kernel.linux.dm import DmDevice
 from mdcluster.md.kernel.linux.sysfs import SYS
 from mdcluster.md.kernel.parts.read_errors import kernel_log
-from mdcluster.md.kernel.selftest_fixtures import BLOCK, write
+from mdcluster.md.kernel.selftest.fixtures import BLOCK, write
 from mdcluster.md.raid import geometry_of
+from mdcluster.md.results import DriverError
 from mdcluster.members.discovery.device_scan import candidate_paths
 from tests.unit.md.driver_suite import (
     ARRAY,
@@ -498,16 +498,16 @@ async def test_an_array_that_is_left_in_an_outage_needs_no_reboot(lab, level):
     assert first == second and first.startswith(DATA)
     await started(lab, array(level))
     assert await lab.read(0, BLOCK) == OLD
-    assert read_attribute(SYS / _deletion.PARAMETERS, _deletion.LEGACY) != "N"
+    assert read_attribute(SYS / deletion.PARAMETERS, deletion.LEGACY) != "N"
 
 
 async def test_the_next_daemon_restores_the_parameter_that_a_stop_has_changed(lab, monkeypatch):
     await started(lab, array())
     await fail_and_remove(lab, member(0).device)
-    parameter = partial(read_attribute, SYS / _deletion.PARAMETERS, _deletion.LEGACY)
+    parameter = partial(read_attribute, SYS / deletion.PARAMETERS, deletion.LEGACY)
     before = parameter()  # Older kernels have none.
     with monkeypatch.context() as killed:
-        killed.setattr(_deletion, "restore_parameter", Mock())
+        killed.setattr(deletion, "restore_parameter", Mock())
         await lab.driver.stop(ARRAY)
     assert parameter() == before.replace("Y", "N")
     await lab.driver.inherit([])

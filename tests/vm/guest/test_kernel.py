@@ -13,12 +13,12 @@ import pytest
 
 from mdcluster.core.model.array import ArrayState, BitmapMode, MemberState, RepairPolicy, SyncKind
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel.device.array_device import kernel_version
 from mdcluster.md.kernel.parts.local_slot import LocalBitmapSlot
-from mdcluster.md.kernel.selftest_fixtures import BLOCK, write
+from mdcluster.md.kernel.selftest.fixtures import BLOCK, write
 from mdcluster.md.raid import geometry_of
-from mdcluster.workers import IoTimeoutError
+from mdcluster.md.results import ArrayBusyError, DriverError
+from mdcluster.scheduling.workers import IoTimeoutError
 from tests.unit.md.absent_member_suite import AbsentMemberSuite
 from tests.unit.md.driver_suite import (
     ARRAY,

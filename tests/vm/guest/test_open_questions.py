@@ -17,12 +17,11 @@ import pytest
 
 from mdcluster.core.model.array import BitmapMode
 from mdcluster.md.kernel.array import KernelArray
-from mdcluster.md.kernel.array_watcher import ArrayWatcher
 from mdcluster.md.kernel.device.array_device import kernel_version
 from mdcluster.md.kernel.linux.ioctl import MdDevice
 from mdcluster.md.kernel.parts.read_policy import READ_ERRORS_MAX
-from mdcluster.md.kernel.selftest import TrialArray, start, stop
-from mdcluster.md.kernel.selftest_fixtures import (
+from mdcluster.md.kernel.selftest.checks import TrialArray, start, stop
+from mdcluster.md.kernel.selftest.fixtures import (
     BLOCK,
     DATA_OFFSET_SECTORS,
     SLOT_OFFSET_SECTORS,
@@ -33,6 +32,7 @@ from mdcluster.md.kernel.selftest_fixtures import (
     run_tool,
     write,
 )
+from mdcluster.md.kernel.watch.array_watcher import ArrayWatcher
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata.bitmap_slot import strip_header
 from mdcluster.metadata.superblock import SECTOR

@@ -8,11 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from mdcluster.md.kernel.error_gates._redirect import Redirect
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGates
+from mdcluster.md.kernel.error_gates.redirect import Redirect
 from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.kernel.linux.dm import DmDevice
-from mdcluster.md.kernel.selftest_fixtures import BLOCK
+from mdcluster.md.kernel.selftest.fixtures import BLOCK
 from tests.vm.guest.kernel_lab import Disks, ScsiDisk, assert_blocks
 
 RETRY_S = 1

@@ -28,7 +28,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from mdcluster.workers import Workers
+from mdcluster.scheduling.workers import Workers
 
 BAD = b"<a bad sector>"
 BLOCK_BYTES = 4096
@@ -36,7 +36,7 @@ SLOW_S = 0.25
 SYNC_READ_BYTES = 256 * 1024
 LATE_S = 1.5
 # The kernel driver starts its blocking calls in the first module, and up to 0.7 in the second.
-DRIVER_MODULES = ("mdcluster.md.kernel._driver.calls", "mdcluster.md.kernel.driver")
+DRIVER_MODULES = ("mdcluster.md.kernel.driver.calls", "mdcluster.md.kernel.driver.driver")
 _counting = threading.Lock()
 
 
@@ -84,7 +84,7 @@ def install_failing_saves(folder):
 
 
 def install_thin_luns(folder):
-    luns = sys.modules.get("mdcluster.md._thin.luns")  # Releases before 0.7 lack it.
+    luns = sys.modules.get("mdcluster.md.thin.luns")  # Releases before 0.7 lack it.
 
     def find_thin_lun(*_):
         with suppress(FileNotFoundError):
@@ -178,7 +178,7 @@ def install(folder):
 
 if __name__ == "__main__":
     from mdcluster.daemon import main
-    from mdcluster.md import aio
+    from mdcluster.md.io import aio
 
     if sys.argv[1] == "--plant":
         runpy.run_path(f"{Path(__file__).parent}/planted/{sys.argv[2]}.py")
@@ -190,7 +190,7 @@ if __name__ == "__main__":
         aio.Contexts.take = lambda _: None
     install(marks := Path(sys.argv[sys.argv.index("--config") + 1]).parent)
     with suppress(ImportError):  # Checks would pause for the other clusters' use of the CPU.
-        importlib.import_module("mdcluster.daemon._cpu_demand").SMALL_HOST_CPUS = 0
+        importlib.import_module("mdcluster.daemon.monitors.cpu_demand").SMALL_HOST_CPUS = 0
     install_late_calls(marks)
     install_failing_saves(marks)
     install_thin_luns(marks)

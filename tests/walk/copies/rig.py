@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 from mdcluster.control.arrays import ArrayDetail, MemberStateName
 from mdcluster.control.verbs import ARGS
 from mdcluster.core.model.reasons import Code
-from mdcluster.md.nbd.protocol import NbdError
+from mdcluster.md.embedded.nbd.protocol import NbdError
 from tests.nbd_client import NbdRequestError
 from tests.timings import TIMEOUT_S
 from tests.walk import services

@@ -6,9 +6,9 @@ objects, not bytes, because changes that cannot be refused also add bitmap slots
 
 from collections.abc import Sequence
 
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, MEMBERS_MAX, NODES_MAX
 from mdcluster.core.model.reasons import Code, Reason
 

@@ -9,9 +9,9 @@ from dataclasses import replace
 from hashlib import blake2b
 
 from mdcluster.core.model import changes
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
 from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import (
     ARRAYS_MAX,
     CLUSTER_KEY,
@@ -22,9 +22,9 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules import _remembered
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.cluster.witness_votes import is_single_step
+from mdcluster.core.rules.failover import remembered
 
 
 def bootstrap_entry(proposal: ClusterState, names: dict[NodeId, str], seed: str) -> Entry:
@@ -76,7 +76,7 @@ def _remove_voter(state: ClusterState, change: changes.RemoveVoter) -> ClusterSt
     if len(state.voters) == 1:
         return Refused(f"cannot remove {change.name}: it is the last voter")
     voters = tuple(v for v in state.voters if v.name != change.name)
-    return replace(_remembered.without_node(state, change.name), voters=voters)
+    return replace(remembered.without_node(state, change.name), voters=voters)
 
 
 def _record_voter_uuid(state: ClusterState, change: changes.BindVoter) -> ClusterState | Refused:

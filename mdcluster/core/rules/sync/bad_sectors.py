@@ -16,13 +16,13 @@ from dataclasses import replace
 from typing import Final
 
 from mdcluster.core.model import ranges
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import NoteBadSectors
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
-from mdcluster.core.rules.sync import _scrubs
+from mdcluster.core.rules.sync import scrubs
 from mdcluster.core.rules.sync.crash_repair import with_full_recovery
 
 SUSPECT_RANGES_MAX: Final = 8
@@ -53,7 +53,7 @@ def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | 
 def scrub_gives_way(state: ArrayState) -> bool:
     """Return whether a rewritten range would interrupt a requested check or repair. That needs a
     feature level at which it continues, and no snapshot, which would keep the range listed."""
-    return bool(_scrubs.running(state) and state.scrub and state.snapshot is None)
+    return bool(scrubs.running(state) and state.scrub and state.snapshot is None)
 
 
 def ranges_to_retry(state: ArrayState) -> Ranges:

@@ -22,7 +22,7 @@ def after_bitmap_loss(state: ArrayState, unsent_failures: Container[DeviceId] = 
     """Return the state after a crash that may have lost bitmap bits.
 
     No commit made the crashed host drop the members in `unsent_failures`. If its md may have done
-    so by itself, the writer has already given them a full recovery (`_dropped_members.py`).
+    so by itself, the writer has already given them a full recovery (`dropped_members.py`).
     """
     return replace(
         state,

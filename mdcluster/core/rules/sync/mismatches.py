@@ -14,8 +14,8 @@ from dataclasses import replace
 from typing import Final
 
 from mdcluster.core.model import ranges
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import ActiveSync, ArrayState, Mismatch, RepairPolicy, SyncKind
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.rules import geometry
 
 MISMATCHES_MAX: Final = 32
@@ -79,7 +79,7 @@ def _votes(entries: Iterable[Mismatch]) -> list[Mismatch]:
 
 
 def _deciding(entries: Sequence[Mismatch]) -> list[Mismatch]:
-    """Return the entries that decide which member is read and copied (`_copies/reads.py`)."""
+    """Return the entries that decide which member is read and copied (`copies/reads.py`)."""
     votes = _votes(entries)
     return [*votes, *(one for one in entries if not one.groups)] if votes else []
 

@@ -6,7 +6,7 @@
   resync stays in `resync_sectors`, and continues afterwards.
 * A node's death interrupts a recovery, since its dirty chunks are resynced first.
 * A check or repair is interrupted when a member fails, another sync is needed, or no node runs the
-  array. It stays due (`_scrubs.py`, `crash_repair.py`), and its mismatch count is kept.
+  array. It stays due (`scrubs.py`, `crash_repair.py`), and its mismatch count is kept.
 """
 
 from dataclasses import replace
@@ -34,7 +34,7 @@ from mdcluster.core.rules.geometry import (
 from mdcluster.core.rules.hints import restore_mirror_hint, wait_for_sync_hint
 from mdcluster.core.rules.replacement import fail_replaced_member
 from mdcluster.core.rules.statecheck import MISMATCHED_SECTORS_MAX
-from mdcluster.core.rules.sync import _scrubs, _trust, bad_sectors, mismatches
+from mdcluster.core.rules.sync import bad_sectors, mismatches, scrubs, trust
 from mdcluster.core.rules.sync.crash_repair import advance_repair
 
 
@@ -120,7 +120,7 @@ def _why_no_sync(state: ArrayState, change: BeginSync) -> str:
 
 
 def cancel_scrub(state: ArrayState) -> ArrayState | str:
-    cancelled = _scrubs.cancel(without_scrub(_trust.withdraw(state)))
+    cancelled = scrubs.cancel(without_scrub(trust.withdraw(state)))
     if state.sync is None or cancelled is not state:
         return cancelled
     sync = sync_label(state.sync.kind)

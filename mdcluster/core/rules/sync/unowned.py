@@ -7,7 +7,6 @@ activates it, and reports show the array as not activated (docs/adr/members.md).
 
 from dataclasses import replace
 
-from mdcluster.core.model._feature_table import Feature
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState
 from mdcluster.core.model.changes import (
     AdoptArray,
@@ -19,8 +18,9 @@ from mdcluster.core.model.changes import (
     SetExclusive,
     StartArray,
 )
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.rules.geometry import has_redundancy, needs_sync
-from mdcluster.core.rules.sync import _scrubs
+from mdcluster.core.rules.sync import scrubs
 
 
 def is_unowned(state: ArrayState, level: int) -> bool:
@@ -41,7 +41,7 @@ def is_sync_due(state: ArrayState, level: int) -> bool:
     """
     if not is_unowned(state, level) or state.sync_blocked:
         return False
-    if _scrubs.is_due(state):
+    if scrubs.is_due(state):
         return True
     members = (*state.members, *state.removed)
     awaits_return = any(m.bitmap_covered and m.state is MemberState.FAULTY for m in members)

@@ -12,14 +12,14 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
-from mdcluster._scheduler import start_at_once
 from mdcluster.core.model.array import ArrayState
-from mdcluster.devnames import kernel_names
-from mdcluster.md.driver import ArrayBusyError, DriverError
+from mdcluster.host.devnames import kernel_names
 from mdcluster.md.kernel.linux.ioctl import MdDevice
 from mdcluster.md.kernel.linux.kthreads import KernelThreads
 from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir, SysfsError, block_name
 from mdcluster.md.raid import Geometry, geometry_of
+from mdcluster.md.results import ArrayBusyError, DriverError
+from mdcluster.scheduling.scheduler import start_at_once
 
 DEV: Final = Path("/dev")
 _KERNEL_THREADS: Final = KernelThreads()

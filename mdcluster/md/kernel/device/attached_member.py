@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 
 from mdcluster.core.model.array import Member
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.driver import MemberStatus
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGate
 from mdcluster.md.kernel.error_gates.state import GatePhase
 from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
+from mdcluster.md.results import MemberStatus
 
 
 @dataclass(eq=False, slots=True)

@@ -16,10 +16,10 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from mdcluster.blockdev import read_attribute, sysfs_dir
-from mdcluster.md.driver import DriverError
+from mdcluster.host.blockdev import read_attribute, sysfs_dir
 from mdcluster.md.kernel.device.array_device import OLDEST_KERNEL_SERIES, kernel_version
 from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir, SysfsError
+from mdcluster.md.results import DriverError
 from mdcluster.metadata.superblock import SECTOR
 
 _LOOP_CTL_GET_FREE: Final = 0x4C82

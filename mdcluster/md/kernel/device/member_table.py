@@ -9,7 +9,6 @@ from functools import partial
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.driver import DriverError, MemberStatus
 from mdcluster.md.kernel.device.array_device import (
     DISK_TIMEOUT_S,
     DISK_UNRESPONSIVE_AFTER_S,
@@ -22,6 +21,7 @@ from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePosition
 from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError, block_name
 from mdcluster.md.raid import Geometry
+from mdcluster.md.results import DriverError, MemberStatus
 
 _TRANSIENT_ERRNOS: Final = (errno.EBUSY, errno.EAGAIN)
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.md.driver import DriverError
+from mdcluster.md.results import DriverError
 
 FILE_BYTES_MAX: Final = 64 * 1024
 
@@ -31,7 +31,7 @@ class TakeoverFile:
     gate_names: tuple[str, ...] = ()
     failed_since_unblock: tuple[DeviceId, ...] = ()
     blocked_for_other: tuple[DeviceId, ...] = ()
-    has_no_marks: bool = False  # Only an exiting daemon sets this (`_stale_marks.py`).
+    has_no_marks: bool = False  # Only an exiting daemon sets this (`stale_marks.py`).
 
 
 def write_takeover_file(path: Path, notes: TakeoverFile) -> None:

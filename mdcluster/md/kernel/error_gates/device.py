@@ -15,7 +15,7 @@ from it. Safety never depends on that delay.
 An offline or deleted disk cannot be opened, so no device can be put on it in an outage. A member
 therefore gets a linear device, the shim, from the start. The gate and the hold device reach the
 member through it. A device-mapper member stays while it is in use, so it gets a shim only once
-its reads have to be redirected to a mirror (`_redirect.py`).
+its reads have to be redirected to a mirror (`redirect.py`).
 
 The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is
 suspended only to pass errors to md. dm-multipath stops queueing when a suspend is interrupted,
@@ -32,13 +32,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mdcluster._host.threads import StartedCall, start_call
-from mdcluster.blockdev import ERROR_GATE_PREFIX, read_attribute, write_cache_mode
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.error_gates._redirect import Redirect, extended, is_held_only_by_redirects
+from mdcluster.host.blockdev import ERROR_GATE_PREFIX, read_attribute, write_cache_mode
+from mdcluster.md.kernel.error_gates.redirect import Redirect, extended, is_held_only_by_redirects
 from mdcluster.md.kernel.error_gates.state import GatePosition
 from mdcluster.md.kernel.linux.dm import DmDevice, DmError
 from mdcluster.md.kernel.linux.sysfs import SYS
+from mdcluster.md.results import DriverError
+from mdcluster.scheduling.threads import StartedCall, start_call
 
 REMOVE_WAIT_S: Final = 3.0
 """How long to wait for programs to close an error gate's device before it is removed."""

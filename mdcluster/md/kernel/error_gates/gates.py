@@ -1,7 +1,7 @@
 """The running of the error gates' state machines.
 
 `state.py` has the states and the safety argument. One thread per host waits for device-mapper
-events. During an outage, a gate takes its steps as jobs of the scheduler (`_probes.py`).
+events. During an outage, a gate takes its steps as jobs of the scheduler (`probes.py`).
 """
 
 import logging
@@ -16,15 +16,13 @@ from functools import partial
 from itertools import chain
 from typing import Final, NamedTuple
 
-from mdcluster._host.programs import run_program
-from mdcluster._scheduler import Routine
-from mdcluster.blockdev import ERROR_GATE_PREFIX
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.error_gates import _probes
-from mdcluster.md.kernel.error_gates._probes import WAITING_GATES, Probe
-from mdcluster.md.kernel.error_gates._read_errors import ReadErrorPasses
-from mdcluster.md.kernel.error_gates._redirect import Redirect, shared_reachability
+from mdcluster.host.blockdev import ERROR_GATE_PREFIX
+from mdcluster.host.programs import run_program
+from mdcluster.md.kernel.error_gates import probes
 from mdcluster.md.kernel.error_gates.device import REMOVE_WAIT_S, GateDevice
+from mdcluster.md.kernel.error_gates.probes import WAITING_GATES, Probe
+from mdcluster.md.kernel.error_gates.read_errors import ReadErrorPasses
+from mdcluster.md.kernel.error_gates.redirect import Redirect, shared_reachability
 from mdcluster.md.kernel.error_gates.state import (
     INITIAL_PHASE_BY_POSITION,
     SLOW_PROBE_MS,
@@ -35,15 +33,17 @@ from mdcluster.md.kernel.error_gates.state import (
     GateState,
     Reachability,
 )
-from mdcluster.md.kernel.linux import _dm_events, dm
+from mdcluster.md.kernel.linux import dm, dm_events
 from mdcluster.md.kernel.linux.sysfs import SYS
-from mdcluster.workers import monotonic_ms
+from mdcluster.md.results import DriverError
+from mdcluster.scheduling.scheduler import Routine
+from mdcluster.scheduling.workers import monotonic_ms
 
 log = logging.getLogger(__name__)
 
-PROBE_INTERVAL_S: Final = _probes.INTERVAL_MS / 1000
+PROBE_INTERVAL_S: Final = probes.INTERVAL_MS / 1000
 """While an error gate is closed, the least time between test reads of its disk, or retries."""
-_FRESH_PROBE_MS: Final = 2 * _probes.INTERVAL_MS
+_FRESH_PROBE_MS: Final = 2 * probes.INTERVAL_MS
 _EVENT_PAUSE_PER_GATE_S: Final = 0.0005
 _PASS_END_WAIT_S: Final = 10.0
 _REPARK_INTERVAL_MS: Final = 1000
@@ -73,7 +73,7 @@ def _modprobe(*arguments: str) -> bool:
 
 
 def is_reachable(disk: Disk) -> bool:
-    return _probes.can_read(*disk)
+    return probes.can_read(*disk)
 
 
 class ErrorGate:
@@ -369,13 +369,13 @@ class ErrorGate:
     def _pause_s(self) -> float:
         own, now_ms = self._probe.reachability, monotonic_ms()
         others = [probe.reachability for probe in self._other_probes.values()]
-        self._in_total_outage = _probes.is_total_outage(self.state, (own, *others), now_ms)
+        self._in_total_outage = probes.is_total_outage(self.state, (own, *others), now_ms)
         is_probing = self.phase in (GatePhase.OUTAGE, GatePhase.FAILING) and not self._problem
         is_waiting = is_probing and not own.has_answered_for(0)
         WAITING_GATES.note(self._routine, is_waiting=is_waiting)
         if not is_waiting:
             return PROBE_INTERVAL_S
-        return _probes.pause_ms(self.state, others, len(WAITING_GATES), now_ms) / 1000
+        return probes.pause_ms(self.state, others, len(WAITING_GATES), now_ms) / 1000
 
     def _new_own_probe(self) -> Probe:
         retry_ms = self.state.policy.retry_ms
@@ -440,7 +440,7 @@ class ErrorGate:
     def _has_fresh_probe(self, mirrors: Iterable[Reachability] = ()) -> bool:
         """With many gates the last probe may be old, and the disk may have returned since."""
         now_ms = monotonic_ms()
-        due_ms = _probes.failure_due_ms(self.state, mirrors, now_ms)
+        due_ms = probes.failure_due_ms(self.state, mirrors, now_ms)
         return self._probe.has_looked_since(min(due_ms, now_ms) - _FRESH_PROBE_MS)
 
     def _poll_redirect_source(self) -> Reachability | None:
@@ -531,7 +531,7 @@ class ErrorGates:
         seen: dict[ErrorGate, int | None] = {}
         while stop not in dict(poller.poll(0)):
             dm.arm_poll(control)
-            counts = _dm_events.event_counts(control, ERROR_GATE_PREFIX)
+            counts = dm_events.event_counts(control, ERROR_GATE_PREFIX)
             with self._lock:
                 before, seen = seen, {x: counts.get(x.device.name) for x in self._gates.values()}
             for gate, count in seen.items():

@@ -8,7 +8,7 @@ Otherwise md would acknowledge writes that miss a disk from which other nodes st
   nodes have closed their gates too (`RELEASED`). No transition leads back from these two phases.
 * Only a last copy passes errors without a commit (`PASSING_ERRORS`, `FAILING`). It has no mirror on
   which the write could succeed, so the application gets the error.
-* A mirrored member that takes its writes may pass the errors of its reads (`_read_errors.py`).
+* A mirrored member that takes its writes may pass the errors of its reads (`read_errors.py`).
 * A node that is leaving the array releases its gates without a commit, but only while no
   application write is in flight.
 """

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from mdcluster.md.driver import DriverError
+from mdcluster.md.results import DriverError
 
 CONTROL_PATH: Final = "/dev/mapper/control"
 

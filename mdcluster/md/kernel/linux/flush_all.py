@@ -3,8 +3,8 @@
 import os
 from collections.abc import Sequence
 
-from mdcluster._host.threads import start_call
-from mdcluster.files import open_fd
+from mdcluster.host.files import open_fd
+from mdcluster.scheduling.threads import start_call
 
 
 def flush_all(paths: Sequence[str]) -> str:

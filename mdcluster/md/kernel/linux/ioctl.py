@@ -14,8 +14,8 @@ import struct
 from contextlib import suppress
 from typing import Final
 
-from mdcluster.md.driver import ArrayBusyError, DriverError
-from mdcluster.md.kernel import _helper, _syscalls
+from mdcluster.md.kernel.linux import helper, syscalls
+from mdcluster.md.results import ArrayBusyError, DriverError
 
 MD_MAJOR: Final = 9
 _ARRAY_INFO: Final = struct.Struct("=18i")
@@ -30,17 +30,17 @@ class MdDevice:
     def __init__(self, path: str) -> None:
         self.path = path
         try:
-            self._handle = _helper.call(_syscalls.open_device, path)
+            self._handle = helper.call(syscalls.open_device, path)
         except OSError as error:
             raise DriverError(f"{path} cannot be opened: {error.strerror}") from None
 
     def close(self) -> None:
         with suppress(OSError):  # The helper process has been stopped.
-            _helper.call(_syscalls.close_device, self._handle)
+            helper.call(syscalls.close_device, self._handle)
 
     def drop_page_cache(self) -> None:
         """Drop the clean pages, and start the writeback of dirty pages. This may raise OSError."""
-        _helper.call(_syscalls.drop_page_cache, self._handle)
+        helper.call(syscalls.drop_page_cache, self._handle)
 
     def __enter__(self) -> "MdDevice":
         return self
@@ -60,7 +60,7 @@ class MdDevice:
 
     def _call(self, request: int, argument: bytes | int) -> bytes:
         try:
-            return _helper.call(_syscalls.ioctl, self._handle, request, argument)
+            return helper.call(syscalls.ioctl, self._handle, request, argument)
         except OSError as error:
             what = f"{self.path}: {_IOCTL_NAMES.get(request, hex(request))}: {error.strerror}"
             if error.errno == errno.EBUSY:

@@ -11,7 +11,7 @@ from glob import iglob
 from pathlib import Path
 from typing import NamedTuple
 
-from mdcluster.md.kernel import _helper, _syscalls
+from mdcluster.md.kernel.linux import helper, syscalls
 
 
 class Opener(NamedTuple):
@@ -22,7 +22,7 @@ class Opener(NamedTuple):
 def find_opener(device: str, sysfs: Path) -> Opener | None:
     """Return a user of the device or of one of its partitions, other than the daemon."""
     try:
-        _helper.call(_syscalls.probe_exclusive, device)
+        helper.call(syscalls.probe_exclusive, device)
     except OSError as error:
         if error.errno == errno.EBUSY:
             return Opener("mounted, or claimed by another device or program", is_persistent=True)
@@ -33,7 +33,7 @@ def find_opener(device: str, sysfs: Path) -> Opener | None:
         with suppress(OSError):
             if os.fsdecode(backing.read_bytes()).strip() in nodes:
                 return Opener(f"it backs {backing.parts[-3]}", is_persistent=True)
-    own = _helper.daemon_and_helper_pids()
+    own = helper.daemon_and_helper_pids()
     for link in iglob("/proc/[0-9]*/fd/*"):
         pid = int(link.split("/")[2])
         with suppress(OSError):  # Use readlink, since stat would hang on a dead network mount.

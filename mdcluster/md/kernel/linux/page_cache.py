@@ -9,8 +9,8 @@ from functools import partial
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId
-from mdcluster.md.kernel import _helper, _syscalls
-from mdcluster.workers import IoTimeoutError, Workers
+from mdcluster.md.kernel.linux import helper, syscalls
+from mdcluster.scheduling.workers import IoTimeoutError, Workers
 
 log = logging.getLogger(__name__)
 
@@ -42,8 +42,8 @@ class PageCaches:
 
 
 def drop_page_cache(path: str) -> None:
-    handle = _helper.call(_syscalls.open_device, path)
+    handle = helper.call(syscalls.open_device, path)
     try:
-        _helper.call(_syscalls.drop_page_cache, handle)
+        helper.call(syscalls.drop_page_cache, handle)
     finally:
-        _helper.call(_syscalls.close_device, handle)
+        helper.call(syscalls.close_device, handle)

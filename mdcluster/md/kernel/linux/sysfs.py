@@ -17,9 +17,9 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-from mdcluster._host import nvme
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel import _helper, _syscalls
+from mdcluster.host import nvme
+from mdcluster.md.kernel.linux import helper, syscalls
+from mdcluster.md.results import DriverError
 
 SYS: Final = Path("/sys")
 READ_BYTES_MAX: Final = 1 << 16
@@ -84,7 +84,7 @@ def write_attribute(path: Path, value: str | int) -> None:
     """Write `value` in a single write(2), as sysfs requires, or raise SysfsError."""
     text = str(value)
     try:
-        _helper.call(_syscalls.write, str(path), text.encode("ascii"))
+        helper.call(syscalls.write, str(path), text.encode("ascii"))
     except OSError as error:
         raise SysfsError(path, text, error) from None
 

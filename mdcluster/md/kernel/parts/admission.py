@@ -9,11 +9,11 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
 from mdcluster.md.kernel.linux.sysfs import set_writable
+from mdcluster.md.results import DriverError
 
 
 class WritesBlockedError(DriverError):

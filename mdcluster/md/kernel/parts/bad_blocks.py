@@ -26,12 +26,12 @@ from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules.sync.bad_sectors import ranges_to_retry
-from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel._bad_sectors.locations import array_ranges
-from mdcluster.md.kernel._bad_sectors.read_back import ReadBack
+from mdcluster.md.kernel.bad_sectors.locations import array_ranges
+from mdcluster.md.kernel.bad_sectors.read_back import ReadBack
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.results import DriverError
 
 
 @dataclass(eq=False)

@@ -20,7 +20,7 @@ class Bitmap:
     def mark_chunks_md_will_copy(self) -> None:
         """Set the bits of chunks that md will copy although the bitmap does not ask for it, so that
         other nodes suspend writes there. While a role is vacant, they suspend every window anyway
-        (`core/leader/sync/job.py`). While a new member recovers, md does not use the bitmap."""
+        (`core/writer/sync/job.py`). While a new member recovers, md does not use the bitmap."""
         assert self.slot is not None
         if not all(m.entry.bitmap_covered for m in self.table.recovering_members):
             return

@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
-from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.device.array_device import (
     DISK_TIMEOUT_S,
     MD_TIMEOUT_S,
@@ -21,6 +20,7 @@ from mdcluster.md.kernel.device.array_device import (
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.linux.sysfs import set_writable
 from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
+from mdcluster.md.results import DriverError
 
 log = logging.getLogger(__name__)
 

@@ -6,7 +6,7 @@ only the chunks that md has marked as *needed*: chunks that were set when the ar
 set through `bitmap_set_bits`. An application's write sets a bit without marking it as needed.
 `LocalBitmapSlot._resync_bits` tracks the chunks that md is known to have marked.
 
-Only md's own sync removes a mark, or a reload of the bitmap (`_stale_marks.py`). The driver copies
+Only md's own sync removes a mark, or a reload of the bitmap (`stale_marks.py`). The driver copies
 to thin members itself, so it keeps the range of a full sync from md. That range need not be
 durable, as the committed state implies it.
 """
@@ -16,10 +16,10 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final, Protocol
 
-from mdcluster.md.driver import UNREADABLE_SLOT_WARNING, DriverError
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.parts.read_policy import ReadPolicy
+from mdcluster.md.results import UNREADABLE_SLOT_WARNING, DriverError
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata import bitmap_slot
 from mdcluster.metadata.device import DeviceReader, DeviceWriter

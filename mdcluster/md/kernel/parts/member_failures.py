@@ -13,11 +13,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
-from mdcluster._host.threads import start_call
-from mdcluster._scheduler import SCHEDULER, start_at_once
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.driver import DriverError, MemberLostError
 from mdcluster.md.kernel.device.array_device import ArrayDevice, poll_delays_s
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.device.member_table import MemberTable
@@ -30,6 +27,9 @@ from mdcluster.md.kernel.parts.bitmap import Bitmap
 from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
 from mdcluster.md.kernel.parts.freezer import Freezer
 from mdcluster.md.kernel.parts.read_policy import READ_ERRORS_MAX, ReadPolicy
+from mdcluster.md.results import DriverError, MemberLostError
+from mdcluster.scheduling.scheduler import SCHEDULER, start_at_once
+from mdcluster.scheduling.threads import start_call
 
 BAD_BLOCKS_MAX = 512
 """The capacity of md's bad block list (MAX_BADBLOCKS of include/linux/badblocks.h)."""

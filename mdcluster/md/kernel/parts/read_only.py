@@ -9,13 +9,13 @@ role while it has the `in_sync` flag (md.c, remove_and_add_spares). No step writ
 
 from contextlib import suppress
 
-from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.linux.page_cache import drop_page_cache
 from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
 from mdcluster.md.kernel.parts.read_policy import ReadPolicy
+from mdcluster.md.results import DriverError
 
 
 def block_reads(table: MemberTable) -> None:

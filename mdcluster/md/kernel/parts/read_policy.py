@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.rules._copies.reads import Demotions
+from mdcluster.core.rules.copies.reads import Demotions
 from mdcluster.md.kernel.device.array_device import ArrayDevice, kernel_version
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.parts.admission import WriteAdmission
@@ -29,7 +29,7 @@ class ReadPolicy:
     blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
     # A raid1 avoids these even while pinned.
     passed_over: Demotions = field(default_factory=dict)
-    # This raid10 cannot pin the reads below md's last sync position (`_sync_position.py`).
+    # This raid10 cannot pin the reads below md's last sync position (`position.py`).
     has_old_sync_position: bool = field(default=False, init=False)
     _md_runs_sync: bool = field(default=False, init=False)
 
@@ -89,7 +89,7 @@ class ReadPolicy:
     @property
     def md_repairs_reads(self) -> bool:
         """Whether md rewrites a sector after a failed read. Behind error gates that is rare, and
-        `_bad_sectors/rewrites.py` verifies it. Failing a last copy would make md refuse writes."""
+        `bad_sectors/rewrites.py` verifies it. Failing a last copy would make md refuse writes."""
         return all(m.gate for m in self.table.members_with_role) or self.table.lacks_redundancy
 
     @property

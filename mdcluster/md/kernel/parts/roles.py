@@ -14,16 +14,15 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from mdcluster.blockdev import is_error_gate
 from mdcluster.core.model.array import Member, MemberState
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.driver import DriverError, MemberLostError
+from mdcluster.host.blockdev import is_error_gate
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
-from mdcluster.md.kernel.error_gates._redirect import is_held_only_by_redirects
 from mdcluster.md.kernel.error_gates.gates import Disk, is_reachable
+from mdcluster.md.kernel.error_gates.redirect import is_held_only_by_redirects
 from mdcluster.md.kernel.linux.sysfs import MemberDir
 from mdcluster.md.kernel.parts import read_only
 from mdcluster.md.kernel.parts.admission import WriteAdmission
@@ -32,6 +31,7 @@ from mdcluster.md.kernel.parts.bitmap import Bitmap
 from mdcluster.md.kernel.parts.freezer import Freezer
 from mdcluster.md.kernel.parts.read_policy import ReadPolicy
 from mdcluster.md.kernel.parts.suspended_ranges import SuspendedRanges
+from mdcluster.md.results import DriverError, MemberLostError
 
 log = logging.getLogger(__name__)
 

@@ -4,8 +4,7 @@ import time
 from dataclasses import dataclass, replace
 from functools import partial
 
-from mdcluster.blockdev import read_attribute
-from mdcluster.md.driver import DriverError
+from mdcluster.host.blockdev import read_attribute
 from mdcluster.md.kernel.device.array_device import RECHECK_DELAY_S, ArrayDevice, run_in_thread
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
@@ -17,6 +16,7 @@ from mdcluster.md.kernel.parts.read_policy import ReadPolicy
 from mdcluster.md.kernel.parts.roles import MemberRoles
 from mdcluster.md.kernel.parts.suspended_ranges import SuspendedRanges
 from mdcluster.md.raid import geometry_of
+from mdcluster.md.results import DriverError
 
 
 @dataclass(eq=False)

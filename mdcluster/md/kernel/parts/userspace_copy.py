@@ -9,20 +9,20 @@ from typing import Final
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
 from mdcluster.core.model.ranges import Range, Ranges
-from mdcluster.core.rules._copies.permits import Permit
-from mdcluster.core.rules._copies.syncs import REPLACES_NO_DATA, SyncRules
-from mdcluster.md._sector_sync import SectorPlan, SectorSync
-from mdcluster.md.driver import DriverError
+from mdcluster.core.rules.copies.permits import Permit
+from mdcluster.core.rules.copies.syncs import REPLACES_NO_DATA, SyncRules
 from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.error_gates.gates import is_reachable
 from mdcluster.md.raid import Piece
+from mdcluster.md.results import DriverError
 from mdcluster.md.salvage import (
     MEDIUM_ERRORS,
     PAGE_SECTORS,
     PartialRead,
 )
 from mdcluster.md.scrub import Scrub
+from mdcluster.md.sector_sync import SectorPlan, SectorSync
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.superblock import SECTOR

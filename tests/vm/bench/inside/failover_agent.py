@@ -6,8 +6,8 @@ The argument is that file. Its lines have the form of those of `udevadm monitor`
 import sys
 import time
 
-from mdcluster import _launch
-from mdcluster.daemon._failover.commands import Commands
+from mdcluster import launch
+from mdcluster.failover.host.commands import Commands
 
 
 def record_commands(log):
@@ -28,4 +28,4 @@ if __name__ == "__main__":
     with open(sys.argv[1], "a", buffering=1) as file:
         record_commands(file)
         sys.argv[1:] = ["--run-failover"]
-        sys.exit(_launch.mdclusterd())
+        sys.exit(launch.mdclusterd())

@@ -1,5 +1,5 @@
 """A path in a command is resolved by its UUID alone."""
 
-from mdcluster.core.rules._copies import twins
+from mdcluster.core.rules.copies import twins
 
 twins.identify = lambda *_, **__: None

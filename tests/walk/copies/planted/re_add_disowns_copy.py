@@ -1,5 +1,5 @@
 """A half re-added member counts as empty."""
 
-from mdcluster.core.rules._copies import survivors
+from mdcluster.core.rules.copies import survivors
 
 survivors.stand_ins = lambda *_: ()

@@ -1,5 +1,5 @@
 """Reads ignore the list of mismatches. Step: `lasting_damage`."""
 
-from mdcluster.core.rules._copies import reads
+from mdcluster.core.rules.copies import reads
 
 reads.distrusted = lambda _: frozenset()

@@ -1,5 +1,5 @@
 """A spare takes a vacant role although nobody has reached it."""
 
-from mdcluster.core.rules._copies import returns
+from mdcluster.core.rules.copies import returns
 
 returns.role_holders = lambda _: []

@@ -1,5 +1,5 @@
 """Syncs write zeroes to thin disks. Step: `thin_sync`."""
 
-from mdcluster.md._thin import zeroes
+from mdcluster.md.thin import zeroes
 
 zeroes._ZERO_BLOCK = b""

@@ -1,5 +1,5 @@
 """Syncs ignore the list of mismatches. Step: `lasting_damage`."""
 
-from mdcluster.core.rules._copies.syncs import SyncRules
+from mdcluster.core.rules.copies.syncs import SyncRules
 
 SyncRules.disputed = ()

@@ -1,5 +1,5 @@
 """An old copy becomes a target although no source was read."""
 
-from mdcluster.core.rules._copies import survivors
+from mdcluster.core.rules.copies import survivors
 
 survivors.target_refusal = lambda *_, **__: None

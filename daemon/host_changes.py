@@ -1,0 +1,92 @@
+"""Changes to the host: configuration files, systemd units and the watchdog's prerequisites."""
+
+import os
+import shutil
+import stat
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from glob import iglob
+from pathlib import Path
+from typing import Final
+
+from mdcluster.control.provision import CommandResult, SetupError
+from mdcluster.fence.build import systemd_property
+from mdcluster.host.files import sync_dir
+from mdcluster.host.programs import run_program
+
+COMMAND_TIMEOUT_S: Final = 600
+UNITS: Final = ("mdclusterd.service", "mdcluster-monitor.service", "mdcluster-check.timer")
+SYSTEMD: Final = Path("/etc/systemd")
+# The service loads softdog itself, because modules-load.d skips it where it is blacklisted.
+_SOFTDOG_DROP_IN: Final = "[Service]\nExecStartPre=+modprobe softdog\n"
+_NO_REBOOT_WATCHDOG: Final = "[Manager]\nRebootWatchdogSec=off\n"
+
+
+def run(command: Sequence[str]) -> CommandResult:
+    done = run_program(command, COMMAND_TIMEOUT_S)
+    return CommandResult(done.returncode, done.stdout, done.stderr)
+
+
+def run_checked(*command: str) -> None:
+    if (done := run(command)).code:
+        raise SetupError(f"{' '.join(command)} failed: {done.err.strip() or done.out.strip()}")
+
+
+def replace_file(path: Path, text: str, *, private: bool = False) -> None:
+    """Replace a file atomically and durably, and keep the old contents in a backup beside it."""
+    path, data, mode = path.resolve(), text.encode(), 0o644
+    if path.exists():
+        if path.read_bytes() == data:
+            return
+        mode = stat.S_IMODE(path.stat().st_mode)
+        backup = path.with_name(f"{path.name}.{time.strftime('%Y%m%dT%H%M%S')}.bak")
+        if not backup.exists():
+            os.link(path, backup)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.NamedTemporaryFile(dir=path.parent, prefix=".mdcluster-", delete=False) as file:
+        try:
+            file.write(data)
+            file.flush()
+            if path.exists():
+                shutil.chown(file.name, path.stat().st_uid, path.stat().st_gid)
+            os.fchmod(file.fileno(), mode & ~0o007 if private else mode)
+            os.fsync(file.fileno())
+            os.replace(file.name, path)
+        except OSError:
+            os.unlink(file.name)
+            raise
+    sync_dir(path.parent)
+
+
+def watchdog_users(proc: Path = Path("/proc")) -> Iterator[tuple[str, str]]:
+    """Yield each open watchdog device with the name of the program that has it open."""
+    for link in iglob(f"{proc}/[0-9]*/fd/*"):
+        with suppress(OSError):  # The descriptor has just been closed.
+            if (device := os.readlink(link)).startswith("/dev/watchdog"):
+                yield device, (Path(link).parents[1] / "comm").read_text().strip()
+
+
+def prepare_watchdog(device: Path) -> None:
+    """Prepare the host for watchdog fencing, as `docs/guide/FENCING.md` describes."""
+    if not device.exists() or Path("/sys/module/softdog").exists():
+        replace_file(SYSTEMD / "system/mdclusterd.service.d/softdog.conf", _SOFTDOG_DROP_IN)
+        run_checked("modprobe", "softdog")
+    replace_file(SYSTEMD / "system.conf.d/mdcluster.conf", _NO_REBOOT_WATCHDOG)
+    if systemd_property("LoadState", "sleep.target") != "masked":
+        run_checked("systemctl", "mask", "--no-reload", "sleep.target")
+    run_checked("systemctl", "daemon-reload")
+
+
+def start_units() -> None:
+    try:
+        run_checked("systemctl", "enable", "--now", *UNITS)
+    except SetupError as error:
+        log = run(["journalctl", "--unit", UNITS[0], "--lines=5", "--output=cat"]).out
+        raise SetupError(f"{error}\n{log}") from None
+    run_checked("sync", "--file-system", "/etc")  # Make `systemctl enable` survive a power cut.
+
+
+def stop_units() -> None:
+    run_checked("systemctl", "disable", "--now", *UNITS)

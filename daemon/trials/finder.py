@@ -1,0 +1,264 @@
+"""This node's facts: its host, links, members, fencing and witness, and its fitness for failovers.
+
+The checks try the accesses of a takeover (`core/rules/forecast/accesses.py`), or read what other
+parts of the daemon have observed.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import replace
+
+from mdcluster.config.settings import Settings
+from mdcluster.core.events import NodeSpec
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.failover import Unfitness
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.forecast.facts import (
+    FenceDefect,
+    FenceMethod,
+    Flaw,
+    MemberDefect,
+    NodeFacts,
+    Provider,
+    Situation,
+)
+from mdcluster.daemon.live_config import LiveConfig
+from mdcluster.daemon.reloading import settings_after_reload
+from mdcluster.daemon.startup import Core, EffectHandlers
+from mdcluster.daemon.timings import with_live_timing
+from mdcluster.daemon.trials.host import HostTrials
+from mdcluster.daemon.trials.members import MemberCheck
+from mdcluster.daemon.trials.periodic import PERIOD_MAX_MS, SHORT_PERIOD_MS, PeriodicCheck
+from mdcluster.fence.methods import fence_methods
+from mdcluster.handlers.failover.link import AgentLink
+from mdcluster.mesh.mesh import Mesh
+from mdcluster.runtime.view_cache import ViewCache
+from mdcluster.status.forecast.situations import with_nodes
+from mdcluster.write_gate import boottime_ms
+
+_Members = tuple[tuple[ArrayId, tuple[DeviceId, ...], bool], ...]
+
+
+class FactFinder:
+    def __init__(
+        self,
+        live: LiveConfig,
+        core: Core,
+        effects: EffectHandlers,
+        agent_link: AgentLink,
+        mesh: Mesh,
+    ) -> None:
+        self._live, self._node, self._effects, self._link = live, core.node, effects, agent_link
+        self._registry, self._view = core.disks.registry, ViewCache(core.node, core.runtime)
+        self._mesh = mesh
+        versions = core.node.stable_state.version_on_members
+        self._member_check = check = MemberCheck(core.disks, versions, effects.reservations)
+        self._members = PeriodicCheck(
+            self._member_ids,
+            lambda _: check.defects(self._arrays(), self._moving_arrays()),
+            lambda _: SHORT_PERIOD_MS,
+        )
+        # There may be hundreds of these arrays, so a change to one of them starts no check.
+        self._manual_members = PeriodicCheck(
+            lambda: None, lambda _: check.defects_by_reading(self._manual_arrays())
+        )
+        self._host = HostTrials(live.settings, core, mesh, self._arrays_for_driver)
+        self._methods = PeriodicCheck(self._settings, self._fence_methods)
+        self._starts = PeriodicCheck(
+            self._failover_setup,
+            lambda _: agent_link.start_problems(),
+            lambda failing: SHORT_PERIOD_MS if failing else PERIOD_MAX_MS,
+        )
+        self._differences = PeriodicCheck(
+            self._owned_services, lambda _: agent_link.differences(), lambda _: SHORT_PERIOD_MS
+        )
+        own = self._members, self._manual_members, self._methods, self._starts
+        self._checks = *own, self._differences, *self._host.checks
+
+    def start_due_checks(self) -> None:
+        for check in self._checks:
+            check.start_if_due()
+
+    def close(self) -> None:
+        for check in self._checks:
+            check.close()
+
+    async def renew(self, wait_s: float) -> None:
+        self._member_check.forget_proofs(self._moving_arrays())
+        runs = [check.start() for check in self._checks]
+        runs.append(power := asyncio.create_task(self._await_power_states()))
+        try:
+            await asyncio.wait(runs, timeout=wait_s)
+        finally:
+            power.cancel()
+
+    async def _await_power_states(self) -> None:
+        if agent := self._effects.fencing.agent:
+            await agent.recheck_failures()
+
+    def facts(self) -> NodeFacts | None:
+        agent, host = self._effects.fencing.agent, self._host
+        if any(check.result is None for check in self._checks) or (agent and agent.is_untried):
+            return None
+        members, methods = self._members.result or (), self._methods.result or ()
+        driver_problem, unstartable = self._driver_findings()
+        return NodeFacts(
+            age_ms=boottime_ms() - min(check.checked_ms for check in self._checks),
+            fencing=tuple(replace(x, defects=self._fence_defects(x.provider)) for x in methods),
+            members=(*members, *self._manual_defects(), *self._failing_open_members()),
+            witness_problem=self._witness_problem(),
+            agent_problem=self._link.agent_problem or host.orders_problem,
+            unfit=self._link.unfit,
+            failing=(*(self._starts.result or ()), *unstartable),
+            journal_problem=host.journal_problem,
+            driver_problem=driver_problem,
+            unheard=self._unheard(),
+            has_cable=host.cabling.has_cable,
+            on_cable=host.cabling.on_cable,
+            differences=self._differences.result or (),
+        )
+
+    async def after_reload(self, situation: Situation) -> Situation:
+        loaded, file, line = self._live.read_files()
+        settings = settings_after_reload(self._live.settings, loaded)
+        specs = (NodeSpec(x.name, x.spectator, x.priority, x.site, x.preferred) for x in file.nodes)
+        after = with_nodes(situation, tuple(specs))
+        if not (settings.quorum.disk or settings.quorum.etcd):
+            after = replace(after, cluster=replace(after.cluster, witness=None))
+        if settings.fence == self._live.settings.fence or line.name not in after.facts:
+            return after
+        methods = await self._fence_methods(with_live_timing(settings, self._node))
+        known = settings.fence.agent.nodes if settings.fence.agent else ()
+        gaps = tuple(
+            FenceDefect(name, f"there is no [fence.agent.nodes.{name}] in the settings")
+            for name in sorted(after.alive.difference(known))
+        )
+        methods = tuple(
+            replace(one, defects=gaps) if one.provider is Provider.AGENT else one for one in methods
+        )
+        own = replace(after.facts[line.name], fencing=methods)
+        return replace(after, facts={**after.facts, line.name: own})
+
+    # --- members ---------------------------------------------------------------------------
+
+    def _moving_arrays(self) -> list[ArrayId]:
+        return [x for group in self._node.stable_state.cluster.failovers for x in group.arrays]
+
+    def _arrays(self) -> list[ArrayState]:
+        """Return the failovers' arrays that some node runs. If this node fences by reservations,
+        return all arrays that some node runs, since it may have to fence on any of them."""
+        stable_state, moving = self._node.stable_state, self._moving_arrays()
+        arrays = map(ArrayId, stable_state.entries) if self._effects.reservations else moving
+        return [state for state in map(stable_state.array, arrays) if state and state.running]
+
+    def _startable_arrays(self) -> list[ArrayState]:
+        """Return the arrays of the failovers, and each other exclusive array that a node runs."""
+        stable_state, moving = self._node.stable_state, {*self._moving_arrays()}
+        states = filter(None, map(stable_state.array, map(ArrayId, stable_state.entries)))
+        return [x for x in states if x.uuid in moving or (x.exclusive and x.running)]
+
+    def _arrays_for_driver(self) -> list[ArrayState]:
+        """Return the arrays for which this node checks that its RAID driver could start them.
+
+        These are the failovers' arrays, or if there are none, the exclusive arrays that some node
+        runs. A node has only one `driver_problem`, so a problem with another array would count
+        against the failovers.
+        """
+        states, moving = self._startable_arrays(), {*self._moving_arrays()}
+        return [state for state in states if state.uuid in moving] or states
+
+    def _driver_findings(self) -> tuple[str, list[Unfitness]]:
+        """Return why the RAID driver could not start arrays here, as a problem of the whole node
+        (`NodeFacts.driver_problem`) or as a list of the affected failovers (`NodeFacts.failing`).
+
+        The list is used if some failover has no problem, since one array's NBD socket or RAID level
+        must not count against the others.
+        """
+        if not (problems := self._host.driver_problems):
+            return "", []
+        stable_state, failing = self._node.stable_state, []
+        groups = stable_state.cluster.failovers
+        for group in groups:
+            states = filter(None, map(stable_state.array, group.arrays))
+            if why := next((problems[x.name] for x in states if x.name in problems), ""):
+                failing.append(Unfitness(group.key, why))
+        return ("", failing) if len(failing) < len(groups) else (min(problems.values()), [])
+
+    def _manual_arrays(self) -> list[ArrayState]:
+        """Return the exclusive arrays that run only on other nodes, and so could be moved here by
+        hand. Those that `_arrays` already selects for a failover or for fencing are left out."""
+        checked, me = {state.uuid for state in self._arrays()}, self._node.env.me
+        others = (state for state in self._startable_arrays() if state.uuid not in checked)
+        return [state for state in others if state.running and me not in state.running]
+
+    def _manual_defects(self) -> list[MemberDefect]:
+        """Return the known defects of the arrays that could be moved here by hand. The check can be
+        a minute old, so disks that no longer belong to such an array are left out."""
+        if not (found := self._manual_members.result):
+            return []
+        devices = {one.device for state in self._manual_arrays() for one in state.writable}
+        return [one for one in found if one.device in devices]
+
+    def _member_ids(self) -> _Members:
+        me = self._node.env.me
+        return tuple(
+            (state.uuid, tuple(one.device for one in state.writable), me in state.running)
+            for state in self._arrays()
+        )
+
+    def _failing_open_members(self) -> Iterator[MemberDefect]:
+        """Yield a defect for each open member that this node cannot read at present.
+        This needs no I/O, because the daemon reads those members all the time for their health."""
+        view = self._view()
+        for wait in self._effects.sampler.waiting(view.states, view.name):
+            is_unreadable = wait.cause in (WaitCause.MEMBER, WaitCause.PATH)
+            if is_unreadable and wait.by[-1] in self._registry.disks_in_use():
+                yield MemberDefect(DeviceId(wait.by[-1]), Flaw.UNREACHABLE)
+
+    # --- peers, fencing, the witness and failovers -------------------------------------------
+
+    def _unheard(self) -> tuple[str, ...]:
+        """Return the voters that have answered no ping on their present connection. The mesh closes
+        a silent connection after a few seconds, so an old answer does not count for long."""
+        heard = {link.node for link in self._mesh.links() if link.rtt_us is not None}
+        heard.add(self._node.env.me.node)
+        voters = self._node.stable_state.cluster.voters
+        return tuple(voter.name for voter in voters if voter.node not in heard)
+
+    def _settings(self) -> Settings:
+        return with_live_timing(self._live.settings, self._node)
+
+    async def _fence_methods(self, settings: Settings) -> tuple[FenceMethod, ...]:
+        if not settings.fence.reservations:
+            return fence_methods(settings, ())
+        paths = self._registry.paths
+        members = (one.device for state in self._arrays() for one in state.writable)
+        known = [paths[device] for device in members if device in paths]
+        return await asyncio.to_thread(fence_methods, settings, known)
+
+    def _fence_defects(self, provider: Provider) -> tuple[FenceDefect, ...]:
+        if provider is Provider.RESERVATION and not self._node.env.config.uses_reservations:
+            return (FenceDefect("", "its key could not be registered at start-up; see its log"),)
+        if provider is not Provider.AGENT or (agent := self._effects.fencing.agent) is None:
+            return ()
+        view = self._view()
+        peers = (voter.name for voter in view.cluster.voters if voter.node != view.me.node)
+        return tuple(FenceDefect(x, clipped(why)) for x in peers if (why := agent.defect(x)))
+
+    def _witness_problem(self) -> str:
+        view = self._view()
+        if view.cluster.witness is None or view.witness_usable:
+            return ""
+        return clipped(view.witness_warning or "it does not show the writer's heartbeats there")
+
+    def _owned_services(self) -> object:
+        groups, me = self._node.stable_state.cluster.failovers, self._node.env.me
+        mine = (one for one in groups if one.ownership and one.ownership.owner == me)
+        return [(one.ownership, one.former_services) for one in mine]
+
+    def _failover_setup(self) -> object:
+        groups = self._node.stable_state.cluster.failovers
+        owned = [(one.config, one.ownership and one.ownership.owner) for one in groups]
+        return self._live.settings.failover, owned, self._link.guest_checks.subject()

@@ -1,0 +1,1 @@
+"""Rules for failovers: their changes, retries, migrations, and the fitness of candidates."""

@@ -1,0 +1,435 @@
+"""Changes of failover groups, the commands that a group forbids, and the choice of its owner."""
+
+from collections.abc import Container, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final, assert_never
+
+from mdcluster.core.model import changes
+from mdcluster.core.model import failover as model
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cures import NODE, Hint, mdcadm, run_first
+from mdcluster.core.model.failover import (
+    Cause,
+    FailoverConfig,
+    Group,
+    Mode,
+    Ownership,
+    Services,
+    Stage,
+)
+from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.exclusive import not_exclusive_refusal
+from mdcluster.core.rules.failover.guests import guest_states, with_definitions, with_guest_states
+from mdcluster.core.timing import Timing
+
+Arrays = Mapping[ArrayId, ArrayState]
+_ELLIPSIS: Final = " ..."
+
+
+def group_of(cluster: ClusterState, array: str) -> Group | None:
+    return next((group for group in cluster.failovers if array in group.arrays), None)
+
+
+def holder_of(cluster: ClusterState, array: str) -> Group | None:
+    """Return the group that has the array, or that is still dropping it in a change, or None."""
+    return next((group for group in cluster.failovers if array in group.held_arrays), None)
+
+
+def join_epoch_of(state: ArrayState | None, node: Incarnation) -> int:
+    """Return the number that identifies the node's present activation of the array.
+
+    Return 0 if the array is not active on that node, or is active only for a sync.
+    """
+    if state is None or state.sync_only or node not in state.running:
+        return 0
+    slot = state.slot_of(node)
+    return slot.join_epoch if slot else 0
+
+
+def has_all_arrays(ownership: Ownership, states: Iterable[ArrayState | None]) -> bool:
+    return tuple(join_epoch_of(one, ownership.owner) for one in states) == ownership.join_epochs
+
+
+def is_readonly(group: Group, array: ArrayId) -> bool:
+    return any(group.arrays[at] == array for at in group.readonly)
+
+
+def takeover_delay_ms(timing: Timing) -> int:
+    """Return how long after a node's last lease request its services have certainly paused."""
+    return max(timing.fence_delay_ms, timing.io_lease_ms + 2 * timing.grace_ms)
+
+
+def service_lease_extra_ms(timing: Timing, restart_window_ms: int) -> int:
+    """Return by how much the service lease outlasts the I/O lease.
+
+    The extra time lets the services run on through an election, or through the daemon's restart.
+    """
+    span_ms = max(takeover_delay_ms(timing), timing.min_true_ms(restart_window_ms))
+    return timing.shorten_for_drift(span_ms - timing.io_lease_ms - 2 * timing.grace_ms)
+
+
+def clipped(detail: str) -> str:
+    """Shorten a text to the size that the cluster stores, if possible at the end of a word."""
+    data = detail.encode(errors="replace")
+    if len(data) <= model.DETAIL_BYTES_MAX:
+        return data.decode()
+    start = data[: model.DETAIL_BYTES_MAX - len(_ELLIPSIS)].decode(errors="ignore")
+    words = start.rpartition(" ")[0]
+    return (words if len(words) > len(start) // 2 else start) + _ELLIPSIS
+
+
+# --- the choice of the owner -----------------------------------------------------------------
+
+
+def is_candidate(cluster: ClusterState, group: Group, node: str) -> bool:
+    is_listed = not group.config.nodes or node in group.config.nodes
+    return is_listed and node not in cluster.drained and cluster.voter_named(node) is not None
+
+
+def best_node(
+    group: Group,
+    nodes: Mapping[str, Incarnation],
+    states: Sequence[ArrayState],
+    sites: Mapping[str, str],
+    unfit: Container[str] = (),
+    doubted: Container[str] = (),
+) -> str:
+    """Return the name of the best owner for the group among `nodes`, which must not be empty.
+
+    The target of a move comes first. Clients cannot reach the `unfit` nodes, so those come last.
+    The `doubted` nodes are expected to fail but may well work, so they get their turn once the
+    others have failed. `sites` has each node's site, and `states` the group's arrays. Among equals,
+    a node wins if its site has an in-sync member of each array.
+    """
+    preferred = group.config.preferred
+    target = group.origin if group.failed_move else group.target
+    stopped_on = group.former_owner if group.cause is Cause.COMMAND and not group.origin else ""
+
+    def rank(name: str) -> tuple[int | str, ...]:
+        site = sites.get(name, "")
+        return (
+            name != target,
+            name in unfit,
+            sum(failure.node == name for failure in group.failures),
+            name != group.origin,
+            name in doubted,
+            not join_epoch_of(states[0], nodes[name]),
+            preferred.index(name) if name in preferred else len(preferred),
+            name != stopped_on,
+            not all(any(member.site == site for member in state.in_sync) for state in states),
+            site != sites.get(group.former_owner, ""),
+            name,
+        )
+
+    return min(nodes, key=rank)
+
+
+# --- changes ---------------------------------------------------------------------------------
+
+
+def change_failover(
+    cluster: ClusterState, change: changes.FailoverChange, arrays: Arrays
+) -> ClusterState | Reason:
+    match change:
+        case changes.AdvanceFailover(before, after):
+            return _with_group(cluster, after) if before in cluster.failovers else cluster
+        case changes.SetDrained(node, on):
+            if on and cluster.voter_named(node) is None:
+                return unknown_node(cluster, node)
+            kept = (x for x in cluster.drained if x != node and cluster.voter_named(x))
+            groups = tuple(_after_drain(cluster, group, change) for group in cluster.failovers)
+            return replace(cluster, drained=(*kept, node) if on else tuple(kept), failovers=groups)
+        case changes.SetFailover(config, definitions):
+            result = _configure(cluster, config, arrays)
+            if isinstance(result, Group):
+                result = with_definitions(result, definitions)
+        case changes.SetFailoverMode() | changes.MoveFailover():
+            result = _command(cluster, change, arrays)
+        case _:
+            assert_never(change)
+    return result if isinstance(result, Reason) else _with_group(cluster, result)
+
+
+def _owner_name(cluster: ClusterState, group: Group) -> str:
+    owner = cluster.voter(group.ownership.owner.node) if group.ownership else None
+    return owner.name if owner else ""
+
+
+def _after_drain(cluster: ClusterState, group: Group, change: changes.SetDrained) -> Group:
+    peer = cluster.voter(group.migration.peer.node) if group.migration else None
+    if change.node not in (_owner_name(cluster, group), peer and peer.name):
+        return group
+    group = _free_to_leave(group) if change.on else replace(group, failed_move="")
+    return _moving_cold(group, cold=change.on and change.cold)
+
+
+def _moving_cold(group: Group, *, cold: bool) -> Group:
+    return replace(group, moves_cold=cold and bool(group.config.services.guests))
+
+
+def _free_to_leave(group: Group) -> Group:
+    """Return the group without its failures, its failed move and any request for a cold move, so
+    that a command can try a move again.
+
+    A node with a listed failure counts as tried, so the group would otherwise go straight back to
+    its owner.
+    """
+    return replace(without_failures(group), failed_move="", moves_cold=False)
+
+
+def without_failures(group: Group) -> Group:
+    return replace(group, failures=(), earlier_failures=0)
+
+
+def _with_group(cluster: ClusterState, group: Group) -> ClusterState:
+    groups = {one.key: one for one in (*cluster.failovers, group)}
+    if group.mode is Mode.REMOVED and group.ownership is None:
+        del groups[group.key]
+    return replace(cluster, failovers=tuple(groups.values()))
+
+
+def _name_of(array: ArrayId, arrays: Arrays) -> str:
+    return arrays[array].name if array in arrays else array
+
+
+def unknown_node(cluster: ClusterState, node: str) -> Reason:
+    voters = ", ".join(voter.name for voter in cluster.voters)
+    return Reason(Code.NOT_FOUND, f"{node} is not a voter", f"choose from {voters}")
+
+
+def _command(
+    cluster: ClusterState, change: changes.SetFailoverMode | changes.MoveFailover, arrays: Arrays
+) -> Group | Reason:
+    group, name = group_of(cluster, change.group), _name_of(change.group, arrays)
+    if group is None:
+        return Reason(Code.NOT_FOUND, f"{name} has no failover", "set it up with --failover")
+    group = replace(group, target="", problem="", has_fault=False, failed_move="")
+    group = _moving_cold(group, cold=isinstance(change, changes.MoveFailover) and change.cold)
+    if isinstance(change, changes.SetFailoverMode):
+        return _in_mode(group, change.mode)
+    if cluster.voter_named(change.node) is None:
+        return unknown_node(cluster, change.node)
+    if change.node in cluster.drained and change.node in (group.config.nodes or cluster.drained):
+        hint = run_first("--undrain", change.node)
+        return Reason(Code.CONFLICT, f"{change.node} is drained", hint)
+    if not is_candidate(cluster, group, change.node):
+        return Reason(Code.CONFLICT, f"{name} may run only on {', '.join(group.config.nodes)}")
+    if group.mode is Mode.SUSPENDED:
+        hint = run_first("--failover-resume", name)
+        return Reason(Code.CONFLICT, f"the failover of {name} is suspended", hint)
+    return replace(_in_mode(group, Mode.AUTOMATIC), target=change.node)
+
+
+def _in_mode(group: Group, mode: Mode) -> Group:
+    if mode is Mode.AUTOMATIC:
+        return replace(without_failures(group), mode=mode)
+    if mode is Mode.SUSPENDED:
+        return replace(group, mode=mode)
+    return replace(group, mode=mode, origin="", readonly=())
+
+
+def settings_refusal(
+    cluster: ClusterState, config: FailoverConfig, arrays: Arrays
+) -> Reason | None:
+    """Return why the group cannot have the settings `config`, or None.
+
+    This does not check that the owner of a running group has the arrays that `config` adds.
+    """
+    if refusal := _config_refusal(cluster, config):
+        return refusal
+    new = Group(config)
+    others = [group for group in cluster.failovers if group.key != new.key]
+    if len(others) >= model.GROUPS_MAX:
+        return Reason(Code.LIMIT, f"a cluster can have at most {model.GROUPS_MAX} failovers")
+    for array in new.arrays:
+        if refusal := unfit_array_refusal(array, arrays.get(array)):
+            return refusal
+    for other in others:
+        if refusal := _overlap_refusal(config.services, other, arrays):
+            return refusal
+    old = group_of(cluster, new.key)
+    if old and old.ownership and old.config.services != config.services:
+        return _live_change_refusal(cluster, old, _name_of(new.key, arrays))
+    return None
+
+
+def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Group | Reason:
+    if refusal := settings_refusal(cluster, config, arrays):
+        return refusal
+    new = Group(config)
+    if (old := group_of(cluster, new.key)) is None:
+        return new
+    owner, name = _owner_name(cluster, old), _name_of(new.key, arrays)
+    group = replace(_reconfigured(old, new, owner), failed_change="")
+    if not old.ownership or old.config.services == config.services:
+        return group
+    if changed := revised(group, arrays):
+        return replace(changed, former_services=old.config.services)
+    cause = f"an array can join {name} only while it is active on {owner}, where {name} runs"
+    return Reason(Code.CONFLICT, cause, f"activate it on {owner}, and repeat the command")
+
+
+def _live_change_refusal(cluster: ClusterState, group: Group, name: str) -> Reason | None:
+    """Return why the services of this group, which has an owner, cannot change at present, or None
+    if they can. `name` is the group's name for the message."""
+    assert group.ownership is not None
+    stop_first = run_first("--failover-stop", name)
+    if not cluster.supports(Feature.LIVE_CHANGES):
+        cause = f"the arrays, mounts, address and units of {name} cannot change while it runs"
+        return Reason(Code.CONFLICT, cause, stop_first)
+    is_wanted = group.mode in (Mode.AUTOMATIC, Mode.SUSPENDED)
+    if group.ownership.stage is not Stage.RUNNING or not is_wanted:
+        cause = f"the services of {name} cannot change while they are starting or stopping"
+        return Reason(Code.CONFLICT, cause, Hint("wait for that, or ", stop_first))
+    if group.migration:
+        return Reason(Code.BUSY, f"{name} is being migrated", "try again afterwards")
+    if group.former_services:
+        return Reason(Code.BUSY, f"{name} is still being changed", "try again afterwards")
+    if sum(1 for one in cluster.failovers if one.former_services) >= model.CHANGES_MAX:
+        cause = f"{model.CHANGES_MAX} other failovers are being changed"
+        return Reason(Code.BUSY, cause, "try again afterwards")
+    return None
+
+
+def revised(group: Group, arrays: Arrays) -> Group | None:
+    """Return the group with a new revision, which makes its owner change to the recorded services.
+
+    Return None if the owner lacks one of the group's arrays, or has activated the first one anew.
+    That array's activation identifies the present run of the services.
+    """
+    ownership = group.ownership
+    assert ownership is not None
+    epochs = tuple(join_epoch_of(arrays.get(array), ownership.owner) for array in group.arrays)
+    if not all(epochs) or epochs[0] != ownership.join_epochs[0]:
+        return None
+    ownership = replace(ownership, join_epochs=epochs, revision=ownership.revision + 1)
+    return replace(group, ownership=ownership)
+
+
+def with_config(group: Group, config: FailoverConfig) -> Group:
+    """Return the group with `config` as its settings.
+
+    The records of read-only arrays and of guests' states are renumbered for the new lists. They
+    lose the arrays and guests that `config` drops.
+    """
+    arrays = config.services.arrays
+    readonly = tuple(at for at, array in enumerate(arrays) if is_readonly(group, array))
+    return with_guest_states(replace(group, config=config, readonly=readonly), guest_states(group))
+
+
+def _reconfigured(old: Group, new: Group, owner: str) -> Group:
+    mode = Mode.AUTOMATIC if old.mode is Mode.REMOVED else old.mode
+    failed_move = old.failed_move if old.config.nodes == new.config.nodes else ""
+    group = replace(with_config(old, new.config), mode=mode, failed_move=failed_move)
+    is_excluded = owner and new.config.nodes and owner not in new.config.nodes
+    # A command that changes only other settings does not ask for another move.
+    asks_to_move = old.config.nodes != new.config.nodes or old.config == new.config
+    return _free_to_leave(group) if is_excluded and asks_to_move else group
+
+
+def _overlap_refusal(services: Services, other: Group, arrays: Arrays) -> Reason | None:
+    name = _name_of(other.key, arrays)
+    wanted = _resources(services, arrays)
+    for theirs in filter(None, (other.config.services, other.former_services)):
+        if shared := [one for one in _resources(theirs, arrays) if one in wanted]:
+            return Reason(Code.CONFLICT, f"{shared[0]} belongs to the failover of {name}")
+    return None
+
+
+def unfit_array_refusal(array: ArrayId, state: ArrayState | None) -> Reason | None:
+    if state is None or state.released:
+        return Reason(Code.NOT_FOUND, f"there is no array with UUID {array} in this cluster")
+    if not state.exclusive:
+        return not_exclusive_refusal(state.name)
+    if len(state.running) > 1:
+        return Reason(Code.BUSY, f"{state.name} is being migrated", "try again afterwards")
+    return None
+
+
+def _exceeds_size(config: FailoverConfig) -> bool:
+    services = config.services
+    words = [volume.mount_point + volume.mount_options for volume in services.volumes]
+    words += [f"{one.name} {one.mount_point} {one.mount_options}" for one in services.mapped]
+    words += [f"{x.array} {x.mount_point} {x.mount_options}" for x in services.array_parts]
+    words += [f"{one.source} {one.mount_point} {one.mount_options}" for one in services.binds]
+    words += [*map(str, services.layers), services.address, *services.more_addresses]
+    words += [services.interface, *services.units, *services.guests]
+    words += [*config.nodes, *config.preferred]
+    return len(" ".join(words).encode()) > model.CONFIG_BYTES_MAX
+
+
+def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | None:
+    services, nodes = config.services, (*config.nodes, *config.preferred)
+    if not 0 < len(services.volumes) <= model.GROUP_ARRAYS_MAX:
+        return Reason(Code.LIMIT, f"a failover has 1 to {model.GROUP_ARRAYS_MAX} arrays")
+    if any(one.array not in services.arrays for one in services.array_parts):
+        return Reason(Code.INVALID, "a mount lies on an array that the failover does not have")
+    if len(services.guests) > model.GUESTS_MAX:
+        cause = f"a failover has at most {model.GUESTS_MAX} guests"
+        return Reason(Code.LIMIT, cause, "divide them between two failovers")
+    if _exceeds_size(config):
+        cause = f"the paths and names of a failover exceed {model.CONFIG_BYTES_MAX} bytes"
+        kinds = "guests, units or nodes" if services.guests else "units or nodes"
+        return Reason(Code.LIMIT, cause, f"name fewer {kinds}")
+    resources = _resources(services, {})
+    if twice := [one for one in resources if resources.count(one) > 1]:
+        return Reason(Code.INVALID, f"{twice[0]} is named twice")
+    if unknown := [node for node in nodes if cluster.voter_named(node) is None]:
+        return unknown_node(cluster, unknown[0])
+    if config.nodes and (outside := [x for x in config.preferred if x not in config.nodes]):
+        return Reason(Code.INVALID, f"{outside[0]} is preferred, but is not among the candidates")
+    return None
+
+
+def _resources(services: Services, arrays: Arrays) -> list[str]:
+    """Return a label for each array, layer, mount point, unit, guest and address of the services.
+
+    No two groups may share one of these, since any two groups may meet on one host.
+    """
+    return [
+        *(f"the array {_name_of(volume.array, arrays)}" for volume in services.volumes),
+        *(f"the {layer}" for layer in services.layers),
+        *(f"the mount point {point}" for point in services.mount_points),
+        *(f"the unit {unit}" for unit in services.units),
+        *(f"the guest {guest}" for guest in services.guests),
+        *(f"the address {address.partition('/')[0]}" for address in services.addresses),
+    ]
+
+
+def command_refusal(
+    cluster: ClusterState, state: ArrayState, change: changes.Change
+) -> Reason | None:
+    """Return why an administrator may not make this change to an array of a failover group, or None
+    if the change is allowed or the array is in no group.
+
+    A change is refused if it would interfere with the group, as a start, stop or release can.
+    """
+    if (group := holder_of(cluster, state.uuid)) is None:
+        return None
+    cause = f"{state.name} is managed by its failover"
+    is_managed = group.ownership is not None or group.mode is Mode.AUTOMATIC
+    match change:
+        case changes.StartArray(sync_only=True):
+            return None
+        case changes.StopArray(node=str()) if state.sync_only:
+            return None
+        case (
+            changes.SetExclusive(on=False)
+            | changes.StartArray(migrate=True)
+            | changes.ReleaseArray()
+            | changes.ForgetArray()
+        ):
+            return Reason(Code.CONFLICT, cause, run_first("--failover-remove", state.name))
+        case changes.SetReadonly(on=False) if not state.active and is_readonly(group, state.uuid):
+            cure = mdcadm("--failover-stop", state.name).then("--failover-resume", state.name)
+            return Reason(Code.CONFLICT, cause, Hint("to start it writable, run ", cure))
+        case changes.StartArray() if group.ownership is not None:
+            move = mdcadm("--failover-move", state.name, NODE)
+            return Reason(Code.CONFLICT, cause, Hint("to move it with its services, run ", move))
+        case changes.StartArray() | changes.StopArray() | changes.AdoptArray() if is_managed:
+            hint = Hint("to stop its services, run ", mdcadm("--failover-stop", state.name))
+            return Reason(Code.CONFLICT, cause, hint)
+    return None

@@ -1,0 +1,38 @@
+"""The time that a loss costs because it hits many arrays at once.
+
+The daemons work through the arrays in an order that cannot be foreseen, so each array is given the
+time of the last one. The figures are for slow hosts with one CPU.
+"""
+
+from collections.abc import Set
+from typing import Final
+
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.rules.forecast import copies
+from mdcluster.core.rules.forecast.index import Index
+
+FAILURE_PER_ARRAY_MS: Final = 85
+"""Writes wait this much longer for each further array that loses a member at the same time."""
+TAKEOVER_PER_ARRAY_MS: Final = 500
+"""A takeover ends this much later for each further array that the same successor must start."""
+NOTICEABLE_PAUSE_MS: Final = 1000
+"""If an array's only delay is the queue of other arrays' member failures, the forecast reports a
+pause only from this length on."""
+
+
+def failures_ms(index: Index, nodes: Set[str], lost: Set[DeviceId]) -> int:
+    """Return how much longer writes wait when several arrays lose an active member at once than
+    when only one does. An array counts if it has an active member among the `lost` disks, still has
+    a full copy without them, and runs on one of `nodes`."""
+    hit = {index.array_of_active[device] for device in lost if device in index.array_of_active}
+    if len(hit) <= 1:
+        return 0
+    count = sum(
+        any(index.name_of(one) in nodes for one in state.running) and copies.has_copy(state, lost)
+        for state in (index.in_use[array] for array in hit)
+    )
+    return max(count - 1, 0) * FAILURE_PER_ARRAY_MS
+
+
+def takeovers_ms(arrays: int) -> int:
+    return max(arrays - 1, 0) * TAKEOVER_PER_ARRAY_MS

@@ -1,0 +1,1 @@
+"""The ways to continue with half of the voters: a witness, a tie-break, `--continue-without`."""

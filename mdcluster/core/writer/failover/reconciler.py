@@ -1,0 +1,526 @@
+"""The writer's decisions for failover groups: where each runs, and when it moves.
+
+    no owner -> arrays activated -> STARTING -> RUNNING -> STOPPING -> RELEASING -> no owner
+
+* A node becomes the owner only when it has all arrays, and no start or stop of them is pending.
+* The arrays are deactivated only after the owner has reported its services down, or has lost an
+  array. It loses one only by fencing, or with its services down (`local/services.py`).
+* A fenced host may still be running, so the writer also waits until its service lease has ended.
+* Only a command or a fault moves a running group. A better node never does.
+* If an array cannot be deactivated, the group goes back to that node, and runs in a new epoch.
+* A change of running services replaces the whole list in one commit, so a takeover runs either the
+  old list or the new one. The old list stays reserved until the owner has reported on the change,
+  or is down, so no other group can take a dropped array or address too early.
+* A planned move of guests is a live migration (`failover/migration.py`), in which a second node
+  holds the arrays. The rules above apply to each of the two.
+"""
+
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from mdcluster.core.env import Env
+from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.messages import HostFenced, ServiceReport
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import AdvanceFailover
+from mdcluster.core.model.checks import Checks
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.failover import (
+    Cause,
+    Group,
+    Migration,
+    Mode,
+    Ownership,
+    Phase,
+    Readiness,
+    ServiceState,
+    ServiceStatus,
+    Stage,
+)
+from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation
+from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules.failover import groups as rules
+from mdcluster.core.rules.failover import guests
+from mdcluster.core.rules.failover import migration as migrations
+from mdcluster.core.rules.failover import retries as policy
+from mdcluster.core.rules.failover.fitness import Condition, doubtful_groups, has_doubts
+from mdcluster.core.rules.failover.migration import Fate, Holder
+from mdcluster.core.writer.commit.commits import Commits
+from mdcluster.core.writer.commit.evaluation import committed_state
+from mdcluster.core.writer.commit.rounds import Rounds
+from mdcluster.core.writer.commit.shared import is_starting_or_stopping, pending_proposals
+from mdcluster.core.writer.failover.failed_starts import FailedStarts
+from mdcluster.core.writer.failover.placement import Placement, wake_in
+from mdcluster.core.writer.failover.storage_watch import StorageWatch, Survey
+
+FAILURES_EXPIRE_MS: Final = 300_000
+"""A group that has run for this long has its failures forgotten."""
+PLACEMENT_PATIENCE_MS: Final = 120_000
+"""A placement delays a transfer of the writer role for at most this long."""
+
+
+@dataclass(slots=True)
+class _PlannedMove:
+    survey: Survey | None = None
+    next_survey_ms: int = 0
+    has_failed: bool = False  # a survey has found no node that reaches the disks
+
+
+@dataclass(slots=True)
+class _Progress:
+    """The writer's notes on a group's present step, such as when it began and which activations
+    were tried. They are discarded when the group's ownership, mode, target or migration changes."""
+
+    key: tuple[Ownership | None, Mode, str, Migration | None]
+    since_ms: int
+    placement: Placement
+    storage: StorageWatch | None = None
+    move: _PlannedMove | None = None
+    takeover_ms: int | None = None
+    fault_since_ms: int | None = None
+    peer: "_Progress | None" = None  # the same notes on a migration's second holder
+
+
+class FailoverReconciler:
+    """Proposes the next step of each failover group, on the writer."""
+
+    def __init__(
+        self,
+        env: Env,
+        stable_state: StableState,
+        detector: FailureDetector,
+        commits: Commits,
+        rounds: Rounds,
+    ) -> None:
+        self._env = env
+        self._stable_state = stable_state
+        self._detector = detector
+        self._commits = commits
+        self._rounds = rounds
+        self._reports: dict[str, tuple[Incarnation, ServiceReport]] = {}  # by node
+        self._progress: dict[ArrayId, _Progress] = {}
+        self._starts = FailedStarts(env)
+        self._placement_count = 0
+        self._is_reconciling = False
+
+    def on_report(self, sender: Incarnation, msg: ServiceReport) -> bool:
+        """Store a node's report, and return whether it differs from that node's previous one.
+
+        A sender that is fenced or preempted is answered with `HostFenced`.
+        """
+        if self._detector.is_fenced_or_preempted(sender):
+            self._env.send(sender.node, HostFenced(self._stable_state.term, sender))
+        is_new = self._reports.get(sender.node) != (sender, msg)
+        self._reports[sender.node] = sender, msg
+        return is_new
+
+    def reconcile(self, key: str) -> None:
+        if self._is_reconciling or not (self._cluster.failovers or self._progress):
+            return
+        self._is_reconciling = True
+        groups = {group.key: group for group in self._cluster.failovers}
+        for removed in self._progress.keys() - groups.keys():
+            del self._progress[removed]
+            self._starts.forget(removed)
+        pending = (one.change for one in pending_proposals(self._commits.pipelines[CLUSTER_KEY]))
+        advancing = {one.before.key for one in pending if isinstance(one, AdvanceFailover)}
+        for group in groups.values():
+            is_due = key in (CLUSTER_KEY, *group.arrays) and group.key not in advancing
+            after = policy.at_level(self._next(group), self._cluster.level) if is_due else group
+            if after != group:
+                self._commits.propose_internal(AdvanceFailover(group, after))
+            elif key in group.arrays and not group.ownership:
+                wake_in(self._env, self._env.timing.retry_min_ms)  # That commit is still pending.
+        self._is_reconciling = False
+
+    @property
+    def is_placing(self) -> bool:
+        """Whether any group is about to get an owner.
+
+        The writer keeps its role meanwhile, because a new writer would begin the wait for missing
+        members again.
+        """
+        return any(map(self._is_being_placed, self._cluster.failovers))
+
+    def _is_being_placed(self, group: Group) -> bool:
+        if group.mode is not Mode.AUTOMATIC or group.ownership:
+            return False
+        trying_ms = self._age_ms(group) - policy.pause_ms(group, self._env.timing)
+        untried = self._ready_nodes(group).keys() - self._progress_of(group).placement.refused
+        return 0 <= trying_ms < PLACEMENT_PATIENCE_MS and bool(untried)
+
+    @property
+    def _cluster(self) -> ClusterState:
+        cluster = committed_state(self._commits.pipelines[CLUSTER_KEY])
+        assert isinstance(cluster, ClusterState)
+        return cluster
+
+    def _state(self, array: ArrayId) -> ArrayState | None:
+        pipeline = self._commits.pipelines.get(array)
+        state = committed_state(pipeline) if pipeline else None
+        return state if isinstance(state, ArrayState) else None
+
+    def _states(self, group: Group) -> list[ArrayState]:
+        return [state for array in group.arrays if (state := self._state(array))]
+
+    def _report_of(self, node: Incarnation) -> ServiceReport | None:
+        sender, report = self._reports.get(node.node, (None, None))
+        return report if sender == node else None
+
+    def _progress_of(self, group: Group) -> _Progress:
+        key = group.ownership, group.mode, group.target, group.migration
+        if group.key not in self._progress or self._progress[group.key].key != key:
+            now_ms = self._env.now_ms
+            progress = self._progress[group.key] = _Progress(key, now_ms, self._new_placement())
+            if group.migration:
+                progress.peer = _Progress(key, now_ms, self._new_placement())
+        return self._progress[group.key]
+
+    def _new_placement(self) -> Placement:
+        self._placement_count += 1
+        prefix = f"{self._env.me.boot_id}/{self._stable_state.term}/f{self._placement_count}"
+        return Placement(self._env, self._commits, prefix)
+
+    def _age_ms(self, group: Group) -> int:
+        return self._env.now_ms - self._progress_of(group).since_ms
+
+    def _ready_hosts(self) -> dict[str, Incarnation]:
+        return {
+            self._env.name_of(node.node): node
+            for node in sorted(self._detector.candidates())
+            if (report := self._report_of(node)) and report.readiness is Readiness.READY
+        }
+
+    def _ready_nodes(self, group: Group) -> dict[str, Incarnation]:
+        hosts = self._ready_hosts()
+        return {x: hosts[x] for x in hosts if rules.is_candidate(self._cluster, group, x)}
+
+    def _unfit(self, group: Group) -> dict[str, str]:
+        """Return the ready candidates that could not serve the group, each with its reason."""
+        return {
+            name: f"{name} could not serve it: {one.detail}"
+            for name, node in self._ready_nodes(group).items()
+            for one in self._reports[node.node][1].unfit
+            if one.group == group.key
+        }
+
+    def condition_of(self, node: Incarnation) -> Condition:
+        """Return whether the node is ready for failovers, and which of them it does not expect to
+        serve. This comes from its latest report, which says nothing about its storage."""
+        if (report := self._report_of(node)) is None:
+            return Condition()
+        name, unfit = self._env.name_of(node.node), [one.group for one in report.unfit]
+        doubtful = doubtful_groups(self._cluster, name, Checks(failing=report.failing), unfit)
+        return Condition(report.readiness is Readiness.READY, doubtful)
+
+    def _doubted(self, group: Group) -> list[str]:
+        hosts = self._ready_hosts().items()
+        return [name for name, node in hosts if has_doubts(group, name, self.condition_of(node))]
+
+    def _awaits_nodes(self, group: Group) -> bool:
+        """Return whether to give the connected candidates a moment more to report as ready."""
+        names = map(self._env.name_of, (self._env.me.node, *self._detector.up))
+        wanted = {name for name in names if rules.is_candidate(self._cluster, group, name)}
+        if group.cause in (Cause.SHUTDOWN, Cause.HOST_LOST) and group.target != group.former_owner:
+            wanted.discard(group.former_owner)
+        if not policy.awaits_agents(group):
+            wanted -= {self._env.name_of(sender.node) for sender, _ in self._reports.values()}
+        is_early = self._age_ms(group) < self._env.timing.evict_ms
+        return is_early and not wanted <= self._ready_nodes(group).keys()
+
+    def _is_settled(self, group: Group) -> bool:
+        pipelines = (self._commits.pipelines[one.uuid] for one in self._states(group))
+        return not any(map(is_starting_or_stopping, pipelines))
+
+    def _next(self, group: Group) -> Group:
+        """Return the group after its next step, and propose any activation or deactivation of its
+        arrays that the step needs."""
+        ownership, progress = group.ownership, self._progress_of(group)
+        if ownership is None:
+            return self._place(group) if group.mode is Mode.AUTOMATIC else policy.left_alone(group)
+        if group.migration:
+            return self._migrate(group, group.migration, progress)
+        if ownership.stage is Stage.RELEASING:
+            return self._release(group, ownership.owner)
+        has_arrays = rules.has_all_arrays(ownership, map(self._state, group.arrays))
+        if has_arrays:
+            group = policy.with_readonly(group, self._states(group))
+        report = self._report_of(ownership.owner)
+        status = _status_in(report, group.key, ownership.epoch)
+        if status and guests.is_current(group, status):
+            group = guests.with_reported_guests(group, status)
+        if report and status and status.state is ServiceState.DOWN:
+            return self._after_stop(group, ownership.owner, report.readiness)
+        if has_arrays:
+            return self._judge(group, ownership, status)
+        if leftover := self._leftover(group, ownership):
+            return policy.with_status(self._leave(group, Stage.STOPPING, Cause.HOST_LOST), leftover)
+        if self._has_lease_ended(progress, ownership.owner):
+            return self._leave(group, Stage.RELEASING, Cause.HOST_LOST)
+        return group
+
+    def _migrate(self, group: Group, migration: Migration, progress: _Progress) -> Group:
+        assert progress.peer is not None
+        owner = self._holder(group, progress)
+        if migration.holding:
+            peer = self._holder(migrations.peer_view(group), progress.peer)
+        elif migration.phase is Phase.ENDING:
+            peer = self._releasing(group, migration.peer, progress.peer)
+        elif self._detector.is_fenced_or_preempted(migration.peer):
+            peer = Holder(Fate.ENDED)
+        elif owner.fate is Fate.SOUND and migrations.may_activate(group, owner.status):
+            placement, is_settled = progress.peer.placement, self._is_settled(group)
+            epochs = placement.share(migration.peer, self._states(group)) if is_settled else ()
+            peer = Holder(problem=placement.problem, join_epochs=epochs)
+        else:
+            peer = Holder()
+        is_late = self._age_ms(group) >= migrations.PATIENCE * self._env.timing.retry_max_ms
+        facts = migrations.Facts(self._cluster, self._env.name_of, owner, peer, is_late)
+        return migrations.next_step(group, facts)
+
+    def _holder(self, view: Group, progress: _Progress) -> Holder:
+        """Return what the writer knows of one of the two nodes that hold the arrays in a live
+        migration: whether it still has the arrays and its storage, and the status of its services.
+
+        `view` is the group with that node as its owner, and `progress` has the writer's notes on
+        it.
+        """
+        ownership = view.ownership
+        assert ownership is not None
+        node, report = ownership.owner, self._report_of(ownership.owner)
+        if ownership.stage is Stage.RELEASING:
+            return self._releasing(view, node, progress)
+        status = _status_in(report, view.key, ownership.epoch)
+        if report and status and status.state is ServiceState.DOWN:
+            return Holder(Fate.ENDED, status, self._cause_of_stop(node, report.readiness))
+        if rules.has_all_arrays(ownership, map(self._state, view.arrays)):
+            is_lost = view.mode is Mode.AUTOMATIC and self._has_lost_storage(view, node, progress)
+            return Holder(Fate.CUT_OFF if is_lost else Fate.SOUND, status)
+        if leftover := self._leftover(view, ownership):
+            return Holder(Fate.LAPSING, leftover)
+        return Holder(Fate.ENDED if self._has_lease_ended(progress, node) else Fate.LAPSING)
+
+    def _releasing(self, group: Group, node: Incarnation, progress: _Progress) -> Holder:
+        placement = progress.placement
+        is_gone = self._is_settled(group) and placement.release(self._states(group), node.node)
+        return Holder(Fate.GONE if is_gone else Fate.ENDED, problem=placement.problem)
+
+    def _leftover(self, group: Group, ownership: Ownership) -> ServiceStatus | None:
+        """Return the status of services that have outlasted the owner's daemon, or None.
+
+        This happens with the embedded driver: the daemon's end counts as a fence for its arrays,
+        but the host is not fenced. The services go on, and the next daemon reports them.
+        """
+        sender, report = self._reports.get(ownership.owner.node, (None, None))
+        if sender == ownership.owner or sender not in self._detector.candidates():
+            return None
+        status = _status_in(report, group.key, ownership.epoch)
+        return status if status and status.state is not ServiceState.DOWN else None
+
+    def _release(self, group: Group, owner: Incarnation) -> Group:
+        placement, states = self._progress_of(group).placement, self._states(group)
+        level, timing = self._cluster.level, self._env.timing
+        if self._is_settled(group):
+            is_refused = placement.problem and owner in self._ready_hosts().values()
+            if is_refused and policy.abandons_release(group, self._age_ms(group), timing, level):
+                return policy.sent_back(group, placement.problem)
+            if placement.release(states):
+                return policy.released(group, level)
+        return replace(group, problem=rules.clipped(placement.problem))
+
+    def _after_stop(self, group: Group, owner: Incarnation, readiness: Readiness) -> Group:
+        cause = self._cause_of_stop(owner, readiness)
+        failure = "it has left an array" if cause is Cause.STORAGE_LOST else ""
+        return self._leave(group, Stage.RELEASING, cause, failure)
+
+    def _cause_of_stop(self, holder: Incarnation, readiness: Readiness) -> Cause:
+        if self._detector.is_fenced_or_preempted(holder):
+            return Cause.HOST_LOST
+        return Cause.SHUTDOWN if readiness is Readiness.LEAVING else Cause.STORAGE_LOST
+
+    def _has_lease_ended(self, progress: _Progress, owner: Incarnation) -> bool:
+        if self._env.config.arrays_outlive_daemon and self._detector.is_replaced(owner):
+            return True  # The host has rebooted.
+        if progress.takeover_ms is None:
+            delay_ms = self._env.timing.on_any_clock(rules.takeover_delay_ms(self._env.timing))
+            progress.takeover_ms = self._detector.last_request_ms(owner) + delay_ms
+        if (left_ms := progress.takeover_ms - self._env.now_ms) > 0:
+            wake_in(self._env, left_ms)
+        return left_ms <= 0
+
+    def _place(self, group: Group) -> Group:
+        for array in group.arrays:
+            if refusal := rules.unfit_array_refusal(array, self._state(array)):
+                return replace(group, problem=rules.clipped(refusal))
+        if self._age_ms(group) < policy.pause_ms(group, self._env.timing):
+            return group
+        placement, hosts = self._progress_of(group).placement, self._ready_hosts()
+        names = policy.eligible_nodes(self._cluster, group, hosts, placement.refused)
+        nodes, states = {name: hosts[name] for name in names}, self._states(group)
+        is_chosen = group.target in nodes
+        if not self._is_settled(group) or (not is_chosen and self._awaits_nodes(group)):
+            return group
+        if not nodes:
+            return replace(group, problem="every candidate is down, drained, or without its agent")
+        node = placement.place(group, nodes, states, self._unfit(group), self._doubted(group))
+        if node is None:
+            return replace(group, problem=rules.clipped(placement.problem))
+        epochs = tuple(rules.join_epoch_of(state, node) for state in states)
+        ownership = Ownership(node, epochs, Stage.STARTING, group.restarts)
+        name = self._env.name_of(node.node)
+        failed_move = policy.why_move_failed(self._cluster, group, name)
+        group = self._starts.after_placement(group, name, placement, hosts)
+        return replace(group, ownership=ownership, target="", problem="", failed_move=failed_move)
+
+    def _judge(self, group: Group, ownership: Ownership, status: ServiceStatus | None) -> Group:
+        """Return the group after its next step, given that all its arrays are still active on its
+        owner. `status` is the owner's report on the services, or None if there is none yet."""
+        state, owner = status.state if status else None, self._env.name_of(ownership.owner.node)
+        group = policy.with_status(group, status) if status else group
+        is_automatic, progress = group.mode is Mode.AUTOMATIC, self._progress_of(group)
+        if is_automatic and self._has_lost_storage(group, ownership.owner, progress):
+            left = self._leave(group, Stage.STOPPING, Cause.STORAGE_LOST)
+            return replace(left, cause=Cause.STORAGE_LOST, problem=group.problem)
+        if status and group.former_services:
+            held = {array: one for array in group.held_arrays if (one := self._state(array))}
+            if (changed := policy.after_change(group, status, held)) != group:
+                return changed
+        if ownership.stage is Stage.STOPPING:
+            return group
+        if group.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
+            return self._leave(group, Stage.STOPPING, Cause.COMMAND)
+        if state is ServiceState.UP and ownership.stage is Stage.STARTING:
+            group = self._starts.after_success(group, owner)
+            return replace(group, ownership=replace(ownership, stage=Stage.RUNNING), origin="")
+        if state is ServiceState.STARTING and ownership.stage is Stage.RUNNING:
+            return replace(group, ownership=replace(ownership, stage=Stage.STARTING))
+        if group.mode is Mode.SUSPENDED:
+            return group
+        if state is ServiceState.FAILED:
+            detail, storage = group.problem or "it failed", self._progress_of(group).storage
+            group = self._starts.after_failure(group, detail, storage, self._ready_hosts())
+            return self._leave(group, Stage.STOPPING, Cause.SERVICE_FAILED, detail)
+        if state is ServiceState.UP and self._age_ms(group) >= FAILURES_EXPIRE_MS:
+            group = rules.without_failures(group)
+        return self._move_if_wanted(group, owner, status.fault if status else "")
+
+    def _move_if_wanted(self, group: Group, owner: str, fault: str) -> Group:
+        """Return the group with a move begun, if a command, a drain or a lasting fault needs one.
+
+        The group moves only if a ready candidate other than `owner` is fit and reaches a full copy.
+        Otherwise the group's `problem` may be set to the reason why it stays.
+        """
+        if group.target == owner:
+            return replace(group, target="", moves_cold=False)
+        if group.former_services and (not fault or migrations.moves_live(group)):
+            return group  # The owner may yet undo the change, which the next owner could not.
+        ready = self._ready_nodes(group)
+        unfit = {name: why for name, why in self._unfit(group).items() if name != owner}
+        nodes = {name: ready[name] for name in policy.fit_nodes(ready, unfit) if name != owner}
+        is_drained = not rules.is_candidate(self._cluster, group, owner)
+        is_fault_due = self._is_fault_due(group, fault)
+        if group.target or (is_drained and not group.failed_move):
+            return self._move_as_planned(group, owner, nodes)
+        if not is_fault_due:
+            self._progress_of(group).move = None
+        elif able := self._nodes_with_copy(group, nodes):
+            left = self._leave(group, Stage.STOPPING, Cause.SERVICE_FAILED, fault)
+            states = self._states(group)
+            best = rules.best_node(left, able, states, self._env.sites, (), self._doubted(group))
+            return replace(left, target=best)
+        if is_drained:
+            return _noting(group, f"it cannot leave {owner}: {group.failed_move}")
+        return _noting(group, "; ".join(unfit.values()))
+
+    def _is_fault_due(self, group: Group, fault: str) -> bool:
+        progress, now_ms = self._progress_of(group), self._env.now_ms
+        if not fault:
+            progress.fault_since_ms = None
+            return False
+        if progress.fault_since_ms is None:
+            progress.fault_since_ms = now_ms
+        return policy.moves_for_fault(group, now_ms - progress.fault_since_ms, self._env.timing)
+
+    def _move_as_planned(self, group: Group, owner: str, nodes: dict[str, Incarnation]) -> Group:
+        nodes = {name: node for name, node in nodes.items() if group.target in ("", name)}
+        able, move = self._nodes_with_copy(group, nodes), self._progress_of(group).move
+        if able and migrations.moves_live(group):
+            states, doubted = self._states(group), self._doubted(group)
+            best = rules.best_node(group, able, states, self._env.sites, (), doubted)
+            return migrations.begun(group, able[best])
+        if able and move and move.survey:
+            self._starts.on_move(group, move.survey)
+            cause = Cause.COMMAND if group.target else Cause.DRAINED
+            return replace(self._leave(group, Stage.STOPPING, cause), origin=owner)
+        is_undecided = not (move and move.has_failed) if nodes else self._awaits_nodes(group)
+        if is_undecided:
+            return group
+        if group.target:
+            return _noting(replace(group, target=""), self._unfit(group).get(group.target, ""))
+        obstacles = {name: f"{name} reaches no full copy" for name in nodes} | self._unfit(group)
+        obstacles.pop(owner, None)
+        cause_text = "; ".join(obstacles.values()) or "no other candidate is ready"
+        return _noting(group, f"it cannot leave {owner}: {cause_text}")
+
+    def _nodes_with_copy(
+        self, group: Group, nodes: dict[str, Incarnation]
+    ) -> dict[str, Incarnation]:
+        progress = self._progress_of(group)
+        move = progress.move = progress.move or _PlannedMove()
+        self._survey(move, group, set(nodes.values()))
+        able = move.survey.nodes_with_copy if move.survey else ()
+        return {name: node for name, node in nodes.items() if node in able}
+
+    def _survey(self, move: _PlannedMove, group: Group, nodes: set[Incarnation]) -> None:
+        if move.survey is None and nodes and self._env.now_ms >= move.next_survey_ms:
+            wake = partial(wake_in, self._env, 0)
+            move.survey = Survey(self._rounds, self._states(group), nodes, wake)
+        elif move.survey and move.survey.is_complete and not move.survey.nodes_with_copy & nodes:
+            move.survey, move.has_failed = None, True
+            move.next_survey_ms = self._env.now_ms + self._env.timing.retry_max_ms
+
+    def _has_lost_storage(self, group: Group, owner: Incarnation, progress: _Progress) -> bool:
+        others = set(self._ready_nodes(group).values()) - {owner}
+        # A start is watched even without other nodes, since an outage would excuse its failure.
+        is_starting = group.ownership and group.ownership.stage is Stage.STARTING
+        if not (others or is_starting) or owner not in self._detector.candidates():
+            progress.storage = None
+            return False
+        progress.storage = progress.storage or StorageWatch(self._env, self._rounds, owner)
+        progress.storage.poll(self._states(group), others)
+        return progress.storage.is_lost and bool(others)
+
+    def _leave(self, group: Group, stage: Stage, cause: Cause, failure: str = "") -> Group:
+        """Return the group in `stage`, which is STOPPING or RELEASING, with `cause` and any
+        `failure` recorded. A group that is already stopping keeps its first cause, and records no
+        failure."""
+        ownership = group.ownership
+        assert ownership is not None
+        group = replace(group, ownership=replace(ownership, stage=stage))
+        group = replace(group, problem="", has_fault=False, step="", failed_move="")
+        group = replace(group, moves_cold=False)
+        if stage is Stage.RELEASING:
+            group = guests.without_guest_failures(replace(group, former_services=None))
+        if ownership.stage is Stage.STOPPING:
+            return group
+        name = self._env.name_of(ownership.owner.node)
+        if failure:
+            group = policy.with_failure(group, name, failure)
+        return replace(group, cause=cause, former_owner=name)
+
+
+def _status_in(report: ServiceReport | None, group: ArrayId, epoch: int) -> ServiceStatus | None:
+    statuses = report.statuses if report else ()
+    return next((one for one in statuses if (one.group, one.epoch) == (group, epoch)), None)
+
+
+def _noting(group: Group, obstacle: str) -> Group:
+    """Return the group with `obstacle`, the reason why it cannot move, as its `problem`.
+
+    The group is unchanged if `obstacle` is empty, or if the group is not running or has a fault.
+    """
+    is_running = group.ownership is not None and group.ownership.stage is Stage.RUNNING
+    if obstacle and is_running and not group.has_fault:
+        return replace(group, problem=rules.clipped(obstacle))
+    return group

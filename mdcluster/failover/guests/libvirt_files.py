@@ -1,0 +1,100 @@
+"""The files that libvirt keeps on this host. They can be read while libvirtd is stopped."""
+
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+from mdcluster.failover.guests.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
+from mdcluster.failover.guests.permits import Mark
+from mdcluster.host.files import read_bounded
+
+VARIABLES_DIRECTORY: Final = PurePosixPath("/var/lib/libvirt/qemu/nvram")
+_HOOK: Final = "etc/libvirt/hooks/qemu.d/mdcluster"
+_RUN_DIRECTORY: Final = "run/libvirt/qemu"
+
+
+@dataclass(frozen=True, slots=True)
+class LibvirtFiles:
+    root: Path
+
+    def path(self, absolute: str) -> Path:
+        return self.root / absolute.lstrip("/")
+
+    def definition_file(self, guest: str) -> Path:
+        return self.root / f"etc/libvirt/qemu/{guest}.xml"
+
+    def pid_file(self, guest: str) -> Path:
+        return self.root / _RUN_DIRECTORY / f"{guest}.pid"
+
+    def log_file(self, guest: str) -> Path:
+        return self.root / f"var/log/libvirt/qemu/{guest}.log"
+
+    def definition(self, guest: str) -> str:
+        """Return the guest's XML, as `virsh dumpxml --inactive --security-info` prints it.
+
+        Return '' if the guest is not defined on this host.
+        """
+        text = _read_text(self.definition_file(guest))
+        return text[max(text.find("<domain "), 0) :]  # A warning against edits comes first.
+
+    def other_name(self, domain: Domain) -> str:
+        """Return the name of another definition with this guest's UUID, or ''."""
+        for path in sorted(self.definition_file(domain.name).parent.glob("*.xml")):
+            if path.stem != domain.name and f"<uuid>{domain.uuid}</uuid>" in _read_text(path):
+                return path.stem
+        return ""
+
+    def live_domain(self, guest: str) -> Domain | None:
+        """Return a running guest's present definition, with any hot-plugged devices.
+
+        Return None if libvirt's status file for the guest is missing or unreadable.
+        """
+        with suppress(GuestError, OSError):
+            return parse_domain(_read_text(self.root / _RUN_DIRECTORY / f"{guest}.xml"))
+        return None
+
+    def started_guests(self) -> list[str]:
+        """Return all guests of this host that have a PID file, also those of no failover."""
+        return sorted(path.stem for path in (self.root / _RUN_DIRECTORY).glob("*.pid"))
+
+    def has_autostart(self, guest: str) -> bool:
+        return os.path.lexists(self.root / f"etc/libvirt/qemu/autostart/{guest}.xml")
+
+    def has_saved_state(self, guest: str) -> bool:
+        return (self.root / f"var/lib/libvirt/qemu/save/{guest}.save").exists()
+
+    def has_old_hook(self) -> bool:
+        """Return whether an outdated version of mdcluster's hook for libvirt is installed.
+
+        The hook of release 0.8 refuses every start on a failover's array.
+        """
+        return (self.root / _HOOK).exists() and not self.has_current_hook()
+
+    def has_current_hook(self) -> bool:
+        return Mark.MAY_START in _read_text(self.root / _HOOK)
+
+    def has_secret(self, uuid: str) -> bool:
+        return (self.root / f"etc/libvirt/secrets/{uuid}.xml").exists()
+
+    def variables_file(self, domain: Domain) -> Path | None:
+        """Return the path for the guest's UEFI variables, whether or not that file exists.
+
+        Return None if the definition puts the file anywhere but directly in `VARIABLES_DIRECTORY`.
+        A file elsewhere is never copied between hosts, so that a definition from the network cannot
+        have an arbitrary file replaced.
+        """
+        path = PurePosixPath(domain.variables or VARIABLES_DIRECTORY / f"{domain.name}_VARS.fd")
+        is_inside = path.parent == VARIABLES_DIRECTORY and path.name != ".."
+        return self.path(str(path)) if is_inside else None
+
+    def tpm_directory(self, domain: Domain) -> Path:
+        return self.root / "var/lib/libvirt/swtpm" / domain.uuid
+
+
+def _read_text(path: Path) -> str:
+    try:
+        return read_bounded(path, XML_MAX_BYTES).decode(errors="replace")
+    except FileNotFoundError:
+        return ""

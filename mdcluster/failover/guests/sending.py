@@ -1,0 +1,233 @@
+"""The live migration of one guest to another host.
+
+If the target's last reply is lost, libvirt lets the guest keep running on this host, although the
+target has a complete copy. So the copy arrives paused. This host resumes it only after the
+migration has ended the guest's QEMU here. The target kills a copy that is never resumed.
+"""
+
+import asyncio
+import logging
+import re
+import shlex
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+from mdcluster.failover.guests.processes import GuestProcesses
+from mdcluster.failover.guests.virsh import QUERY_S, State, Virsh, VirshError
+from mdcluster.failover.host.commands import Commands, Dialogue, summarise
+from mdcluster.failover.host.host import Host
+
+log = logging.getLogger("mdcluster.daemon")
+
+POLL_S: Final = 0.2
+ABORT_PERIOD_S: Final = 1.0
+PROGRESS_PERIOD_S: Final = 5.0
+"""The time between two reports of a migration's progress. It is long, because the cluster commits
+each new percentage."""
+RESUME_MS: Final = 30_000
+"""How long the sender keeps trying to resume an arrived guest, which is paused meanwhile."""
+# Without --auto-converge, a guest that keeps changing its memory would never leave.
+_OPTIONS: Final = ("--live", "--persistent", "--suspend", "--p2p", "--tunnelled", "--auto-converge")
+_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
+_DATA: Final = re.compile(rf"^Data (remaining|total): +([\d.]+) ({'|'.join(_UNITS)})", re.MULTILINE)
+_NO_JOB: Final = re.compile(r"^Job type: +None", re.MULTILINE)
+_ERROR: Final = re.compile(r"error: (.*)")
+_STATE: Final = re.compile(r"state\.state=(\d+)\s+state\.reason=(\d+)")
+
+
+class Place(Enum):
+    """The host that has the guest after an attempt to migrate it: this one, or the target."""
+
+    HERE = auto()  # It has not left, although it may have ended by itself.
+    THERE = auto()
+
+
+class Result(NamedTuple):
+    """The outcome of one guest's migration.
+
+    With `HERE`, `error` says why the migration has failed. It is '' if the migration was called
+    off, or if the result is from `Transfer.recover`, which does not know the cause. With `THERE`,
+    `error` says why the guest could not be resumed, and is '' if it was resumed.
+    """
+
+    place: Place
+    error: str = ""
+
+
+class _Attempt(NamedTuple):
+    """The outcome of one attempt to resume an arrived guest."""
+
+    cause: str = ""  # why the guest is not known to have run on the peer
+    may_pass: bool = False  # whether another attempt may succeed
+
+
+def uri_of(node: str) -> str:
+    """Return the URI with which virsh reaches libvirt on `node` by ssh, without any prompt.
+
+    The URI has the node's name, so that ssh's own settings can give that name another address.
+    """
+    return f"qemu+ssh://{quote(node, safe='')}/system?no_tty=1"
+
+
+def percent_sent(job_info: str) -> int:
+    """Return the percentage of a migration's data that is sent, given `virsh domjobinfo`'s output.
+
+    The result is rounded down to 0, 10, ... or 90, and is 0 if the output has no sizes. It can fall
+    from one call to the next if the guest changes its memory quickly.
+    """
+    sizes = {x: float(n) * 1024 ** _UNITS.index(unit) for x, n, unit in _DATA.findall(job_info)}
+    if not sizes.get("total") or "remaining" not in sizes:
+        return 0
+    return 10 * min(int(10 * (1 - sizes["remaining"] / sizes["total"])), 9)
+
+
+class Transfer:
+    """Migrates one guest from this host to another node, and resumes the guest there."""
+
+    def __init__(
+        self,
+        host: Host,
+        commands: Commands,
+        libvirt: tuple[Virsh, GuestProcesses],
+        route: tuple[str, str],
+        may_resume: Callable[[], bool],
+    ) -> None:
+        """`route` is the guest's name and the target node's name.
+
+        `may_resume` tells whether the guest may still be resumed on the target. It must return
+        False once this host alone has the arrays again, since this host may then start the guest.
+        """
+        self._host, self._commands, self._may_resume = host, commands, may_resume
+        self._virsh, self._processes = libvirt
+        self._guest, self._peer = route
+
+    async def run(
+        self, is_wanted: Callable[[], bool], on_progress: Callable[[int], None]
+    ) -> Result:
+        """Migrate the guest, resume it on the target, and return which host has it.
+
+        The migration is aborted once `is_wanted` returns False. `on_progress` gets the percentage
+        sent every few seconds. Raise `VirshError` if libvirt does not tell where the guest is; the
+        caller must then repeat `recover` until that returns a result.
+        """
+        # The connection for the resume is opened first, since the guest would have to wait for it.
+        async with self._remote_shell() as shell:
+            departure = asyncio.create_task(self._processes.departure(self._guest).wait())
+            migration = asyncio.create_task(self._migrate())
+            helpers = (self._abort_unless(is_wanted), self._report(on_progress))
+            tasks = [asyncio.create_task(one) for one in helpers]
+            try:
+                await asyncio.wait([departure, migration], return_when=asyncio.FIRST_COMPLETED)
+                for task in (*tasks, departure):
+                    if not task.cancel():
+                        task.result()  # This raises the exception that may have ended it.
+                if not migration.done():
+                    result = await self._resume(shell)
+                    await migration  # libvirt still lists the guest as active until then.
+                    return result
+                error = migration.result()
+            finally:
+                migration.cancel()
+                for task in (*tasks, departure):
+                    task.cancel()
+            if not (error or self._processes.is_running(self._guest)):
+                return await self._resume(shell)
+        result = await self.recover()
+        if result.place is Place.THERE or not is_wanted():
+            return result
+        return Result(Place.HERE, f"{self._guest} did not migrate: {error or 'it is still here'}")
+
+    async def recover(self) -> Result:
+        """Settle a migration whose `virsh migrate` has failed or was killed, and return which host
+        has the guest.
+
+        If libvirtd is still migrating the guest, abort that. If the migration has left the guest
+        paused, resume it on the host that has it. Raise `VirshError` if libvirt cannot tell yet
+        which host that is.
+        """
+        while self._processes.is_running(self._guest) and await self._has_job():
+            await self._abort()
+            await asyncio.sleep(POLL_S)
+        # QEMU ends before libvirt records why, so the two must agree.
+        state = (await self._virsh.states()).get(self._guest)
+        if state and state.is_active != self._processes.is_running(self._guest):
+            raise VirshError(f"libvirt has not finished with the migration of {self._guest}")
+        if state and state.is_paused_to_migrate:
+            # A libvirtd that restarts before the last reply leaves the choice to its client.
+            # Only this host resumes the peer's copy, so that one has not run.
+            await self._virsh.call("resume", "--domain", self._guest)
+        if not (state and state.has_migrated):
+            return Result(Place.HERE)
+        async with self._remote_shell() as shell:
+            return await self._resume(shell)
+
+    async def _migrate(self) -> str:
+        words = "--domain", self._guest, "--desturi", uri_of(self._peer), *_OPTIONS
+        try:
+            await self._virsh.call("migrate", *words, deadline_s=None)
+        except VirshError as error:
+            return str(error)
+        return ""
+
+    async def _has_job(self) -> bool:
+        try:
+            return not _NO_JOB.search(await self._job_info())
+        except VirshError:
+            if self._processes.is_running(self._guest):
+                raise
+            return False
+
+    async def _job_info(self) -> str:
+        return await self._virsh.call("domjobinfo", "--domain", self._guest)
+
+    async def _abort(self) -> None:
+        with suppress(VirshError):  # The job has ended, or has not begun yet.
+            await self._virsh.call("domjobabort", "--domain", self._guest)
+
+    async def _abort_unless(self, is_wanted: Callable[[], bool]) -> None:
+        while is_wanted():  # noqa: ASYNC110 - the order is in a file
+            await asyncio.sleep(POLL_S)
+        while True:
+            await self._abort()
+            await asyncio.sleep(ABORT_PERIOD_S)
+
+    async def _report(self, on_progress: Callable[[int], None]) -> None:
+        while True:
+            await asyncio.sleep(PROGRESS_PERIOD_S)
+            with suppress(VirshError):
+                on_progress(percent_sent(await self._job_info()))
+
+    def _remote_shell(self) -> Dialogue:
+        argv = self._virsh.program, "--quiet", "--connect", uri_of(self._peer)
+        return self._commands.dialogue(*argv)
+
+    async def _resume(self, open_shell: Dialogue) -> Result:
+        deadline_ms = self._host.now_ms() + RESUME_MS
+        cause, may_pass = await self._try_resume(open_shell)
+        while may_pass and self._may_resume() and self._host.now_ms() < deadline_ms:
+            log.warning("guest %s: it is not resumed yet: %s", self._guest, cause)
+            await asyncio.sleep(ABORT_PERIOD_S)
+            async with self._remote_shell() as shell:
+                cause, may_pass = await self._try_resume(shell)
+        lost = f"{self._guest} could not be resumed on {self._peer}, and starts afresh: {cause}"
+        return Result(Place.THERE, lost if cause else "")
+
+    async def _try_resume(self, shell: Dialogue) -> _Attempt:
+        if not self._may_resume():
+            return _Attempt("the migration is over")
+        name = shlex.quote(self._guest)
+        try:
+            async with asyncio.timeout(QUERY_S):
+                done = await shell.finish(f"resume --domain {name}\ndomstats --state {name}\n")
+        except TimeoutError:
+            return _Attempt(f"{self._peer} does not answer", may_pass=True)
+        # virsh's exit code says nothing about the commands that it has read.
+        found = _STATE.search(done.output)
+        state = State(int(found[1]), int(found[2])) if found else None
+        if state and state.has_run:
+            return _Attempt()
+        cause = summarise("\n".join(_ERROR.findall(done.output))) or "it stays paused"
+        return _Attempt(cause, may_pass=state is None or state.is_active)

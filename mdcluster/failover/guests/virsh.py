@@ -1,0 +1,182 @@
+"""The calls to libvirt. Each has a deadline, since libvirtd may hang on a guest or on its disk."""
+
+import asyncio
+import os
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from enum import Enum, auto
+from typing import Final, NamedTuple
+from xml.etree import ElementTree
+
+from mdcluster.failover.guests.domain import GuestError, Machine
+from mdcluster.failover.host.commands import Outcome
+
+URI: Final = "qemu:///system"
+QUERY_S: Final = 20.0
+START_S: Final = 120.0
+"""The deadline for a guest's start. QEMU may first have to clear all of the guest's memory."""
+
+
+class VirshError(GuestError):
+    """libvirt has refused a call, or has not answered it."""
+
+
+class Condition(Enum):
+    """libvirt's state and reason of a guest, reduced to the cases that need different actions."""
+
+    ACTIVE = auto()  # also while it shuts down, sleeps, or is paused by a command
+    IO_ERROR = auto()
+    PANICKED = auto()  # its QEMU is still there
+    SHUT_DOWN = auto()  # from inside, or by virsh shutdown, destroy, save or migrate
+    DIED = auto()  # or libvirt does not know why it is off, as after its own restart
+
+
+# These are the numbers of virDomainState and its reasons, which libvirt never changes.
+_RUNNING, _PAUSED, _SHUT_OFF, _CRASHED = 1, 3, 5, 6
+_STARTING_UP, _MIGRATING, _MIGRATED = 11, 2, 4
+_PAUSED_CONDITIONS: Final = {5: Condition.IO_ERROR, 10: Condition.PANICKED}
+_INTENDED_STOPS: Final = {1: "shutdown", 2: "destroyed", 4: "migrated", 5: "saved", 7: "snapshot"}
+_STATISTICS: Final = re.compile(
+    r"^Domain: '(.*)'\n +state\.state=(\d+)\n +state\.reason=(\d+)", re.M
+)
+
+
+def condition_of(state: int, reason: int) -> Condition:
+    if state == _SHUT_OFF:
+        return Condition.SHUT_DOWN if reason in _INTENDED_STOPS else Condition.DIED
+    if state == _PAUSED:
+        return _PAUSED_CONDITIONS.get(reason, Condition.ACTIVE)
+    return Condition.PANICKED if state == _CRASHED else Condition.ACTIVE
+
+
+class State(NamedTuple):
+    """libvirt's state and reason of a guest, for the finer distinctions of a migration."""
+
+    state: int
+    reason: int
+
+    @property
+    def is_active(self) -> bool:
+        return self.state != _SHUT_OFF
+
+    @property
+    def is_running(self) -> bool:
+        return self.state == _RUNNING
+
+    @property
+    def is_starting(self) -> bool:
+        return self == (_PAUSED, _STARTING_UP)
+
+    @property
+    def is_paused_to_migrate(self) -> bool:
+        return self == (_PAUSED, _MIGRATING)
+
+    @property
+    def has_run(self) -> bool:
+        """Whether the guest's QEMU has certainly executed the guest's code.
+
+        A guest that is paused without an I/O error or a panic does not count, because one that has
+        just arrived by migration looks the same.
+        """
+        return self.reason in _PAUSED_CONDITIONS if self.state == _PAUSED else self.is_active
+
+    @property
+    def has_migrated(self) -> bool:
+        return self == (_SHUT_OFF, _MIGRATED)
+
+
+class Virsh:
+    def __init__(
+        self, run: Callable[..., Awaitable[Outcome]], program: str = "", uri: str = URI
+    ) -> None:
+        self._run, self.program, self._uri = run, program or "virsh", uri
+
+    async def call(self, verb: str, *words: str, deadline_s: float | None = QUERY_S) -> str:
+        """Run a virsh command, and return its output. Raise `VirshError` if it fails or is late.
+
+        libvirtd goes on with a command that is cancelled or late.
+        """
+        try:
+            async with asyncio.timeout(deadline_s):
+                done = await self._run(
+                    self.program, "--quiet", "--connect", self._uri, verb, *words
+                )
+        except TimeoutError:
+            raise VirshError(f"virsh {verb} has not ended within {deadline_s:g} s") from None
+        except OSError as error:
+            cause = f"cannot run {self.program}: {error.strerror}"
+            raise VirshError(f"{cause}; install libvirt-clients") from None
+        if done.code:
+            cause = Outcome(done.code, done.output.replace("error: ", "")).summary
+            raise VirshError(f"virsh {verb} has failed: {cause}")
+        return done.output
+
+    async def conditions(self, deadline_s: float = QUERY_S) -> dict[str, Condition]:
+        return {name: condition_of(*one) for name, one in (await self.states(deadline_s)).items()}
+
+    async def states(self, deadline_s: float = QUERY_S) -> dict[str, State]:
+        """Return the state of each guest that libvirt knows.
+
+        libvirt asks no QEMU for this, so a hung guest cannot delay the answer.
+        """
+        output = await self.call("domstats", "--state", "--nowait", deadline_s=deadline_s)
+        found = _STATISTICS.findall(output)
+        return {name: State(int(state), int(reason)) for name, state, reason in found}
+
+    async def define(self, xml: str) -> None:
+        async with _as_file(xml) as path:
+            await self.call("define", "--file", path)
+
+    async def start(self, guest: str) -> None:
+        """Boot the guest, and discard any saved memory image of it.
+
+        The guest may have changed its disks on another host since the image was saved.
+        """
+        await self.call("start", "--domain", guest, "--force-boot", deadline_s=START_S)
+
+    async def shut_down(self, guest: str) -> None:
+        await self.call("shutdown", "--domain", guest)
+
+    async def destroy(self, guest: str, deadline_s: float = QUERY_S) -> None:
+        await self.call("destroy", "--domain", guest, deadline_s=deadline_s)
+
+    async def active_networks(self) -> set[str]:
+        return {line.strip() for line in (await self.call("net-list", "--name")).splitlines()}
+
+    async def has_uefi(self, machine: Machine) -> bool:
+        """Return whether this host has UEFI firmware for guests of the type `machine`.
+
+        Raise `VirshError` if libvirt does not know that type, or the call fails otherwise. An
+        answer that cannot be parsed counts as True.
+        """
+        output = await self.call("domcapabilities", *_options(machine, "--emulatorbin"))
+        with suppress(ElementTree.ParseError):
+            kinds = ElementTree.fromstring(output).iterfind("os/enum[@name='firmware']/value")
+            return any(one.text == "efi" for one in kinds)
+        return True
+
+    async def require_cpu(self, machine: Machine, cpu: str) -> None:
+        async with _as_file(cpu) as path:
+            options = _options(machine, "--emulator")
+            await self.call("hypervisor-cpu-compare", "--file", path, "--error", *options)
+
+
+def _options(machine: Machine, emulator_option: str) -> list[str]:
+    names = "--virttype", emulator_option, "--arch", "--machine"
+    values = machine.virt_type, machine.emulator, machine.arch, machine.type
+    return [f"{name}={value}" for name, value in zip(names, values, strict=True) if value]
+
+
+@asynccontextmanager
+async def _as_file(text: str) -> AsyncIterator[str]:
+    """Yield the path of a file in memory that holds `text`.
+
+    Nothing is written to disk, since a definition may hold passwords.
+    """
+    fd = os.memfd_create("xml")
+    try:
+        os.write(fd, text.encode())
+        yield f"/proc/{os.getpid()}/fd/{fd}"
+    finally:
+        os.close(fd)

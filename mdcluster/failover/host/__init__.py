@@ -1,0 +1,1 @@
+"""The agent's access to the host: systemd, cgroups, the network, LVM and child processes."""

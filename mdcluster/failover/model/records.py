@@ -1,0 +1,325 @@
+"""The files through which the daemon and the agent talk. They last until the host reboots.
+
+Each file has one writer. After an upgrade the two may be different releases, so a new field needs
+a default.
+"""
+
+import json
+import shutil
+from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from mdcluster.control.json_records import from_json, to_json
+from mdcluster.core.model.failover import Action, Duty, GuestState, Layer, ServiceState
+from mdcluster.failover.model import layout
+from mdcluster.failover.model.restarts import is_within
+
+UNIT_RUN_DIR: Final = Path("/run/mdcluster")
+"""The run directory of an agent that systemd starts."""
+MAPPER: Final = layout.MAPPER
+FATAL_KEY: Final = "only_fatal"
+"""The key that asks a check only for the problems that would make a start fail."""
+CLAIMS_KEY: Final = "claims"
+"""The key of the question whether other hosts use a group's addresses. The answer has it too."""
+MIGRATION_KEY: Final = "migration"
+"""The key of the question why a group's guests could not migrate to a given node.
+
+The answer has the same key.
+"""
+USERS_KEY: Final = "users"
+"""The key of the question for other users of a group's arrays. The answer has it too."""
+TRANSIENT_KEY: Final = "transient"
+"""The key of the question for a group's `Transient`. The answer has it too."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hazard:
+    """A problem that `host_problems` finds, but that would not keep the services from starting."""
+
+    text: str
+
+
+Problem = str | Hazard
+"""A finding of the check. A plain string, unlike a `Hazard`, would make the start fail."""
+
+
+class Volume(NamedTuple):
+    # An array's name, ARRAY/N for its partition N (or for the whole array again if N is 0),
+    # a layer's device in `MAPPER`, or the source of a bind mount. An older agent refuses the
+    # forms that it does not know, instead of starting the units without their mounts.
+    array: str
+    mount_point: str = ""
+    mount_options: str = ""
+
+    @property
+    def is_array(self) -> bool:
+        return "/" not in self.array
+
+    @property
+    def is_mapped(self) -> bool:
+        return self.array.startswith(MAPPER)
+
+    @property
+    def is_bind(self) -> bool:
+        return self.array.startswith("/") and not self.is_mapped
+
+
+class Spec(NamedTuple):
+    """A group's `Services` as the agent needs them: arrays are given by name instead of by ID, and
+    unit names have their suffix."""
+
+    volumes: tuple[Volume, ...] = ()
+    address: str = ""
+    interface: str = ""
+    units: tuple[str, ...] = ()
+    layers: tuple[Layer, ...] = ()
+    more_addresses: tuple[str, ...] = ()
+    guests: tuple[str, ...] = ()
+
+    @property
+    def arrays(self) -> tuple[str, ...]:
+        return tuple(volume.array for volume in self.volumes if volume.is_array)
+
+    @property
+    def name(self) -> str:
+        return self.volumes[0].array if self.volumes else ""
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        return (self.address, *self.more_addresses) if self.address else ()
+
+    @property
+    def mounts(self) -> tuple[Volume, ...]:
+        return tuple(volume for volume in self.volumes if volume.mount_point)
+
+    @property
+    def managed(self) -> tuple[str, ...]:
+        """The arrays on which the agent may set up mounts or layers (LUKS and LVM).
+
+        If the group has any layer, these are all of its arrays. Otherwise they are the arrays that
+        are mounted, as a whole or by a partition.
+        """
+        mounted = {one.array.partition("/")[0] for one in self.mounts}
+        return tuple(array for array in self.arrays if self.layers or array in mounted)
+
+    def file_system_of(self, path: str) -> Volume | None:
+        """Return the group's innermost mount that contains `path`. Bind mounts do not count."""
+        above = (x for x in self.mounts if not x.is_bind and is_within(path, x.mount_point))
+        return max(above, key=lambda one: len(one.mount_point), default=None)
+
+    def holder(self, source: str) -> str:
+        """Return the array, partition or /dev/mapper device that stores the data of `source`.
+
+        Both are written as in `Volume.array`. For the source path of a bind mount, the result is
+        the device of the file system around the path. Any other source is returned unchanged.
+        """
+        found = self.file_system_of(source) if Volume(source).is_bind else None
+        return found.array if found else source
+
+
+class HostSetup(NamedTuple):
+    node: str = ""
+    has_systemd: bool = False
+    nbd_dir: str = ""  # set only with the embedded driver
+    start_program: str = ""
+    stop_program: str = ""
+    timeout_ms: int = 0
+    state_dir: str = ""
+    virsh_program: str = ""
+    libvirt_root: str = "/"
+
+    @property
+    def is_embedded(self) -> bool:
+        return bool(self.nbd_dir)
+
+    @property
+    def runs_units(self) -> bool:
+        return self.has_systemd and not self.start_program
+
+
+class Assignment(NamedTuple):
+    """This host's role in a live migration, as the core has ordered it.
+
+    `duty` says whether the host may start, keep, send or receive the guests, and `peer` is the node
+    to which it sends them. A higher `turn` replaces the earlier role.
+    """
+
+    turn: int = 0
+    duty: Duty = Duty.ALONE
+    peer: str = ""
+
+
+class Job(NamedTuple):
+    """The daemon's latest order to the agent for one group: whether to run, stop or abort it, and
+    which services it has."""
+
+    group: str
+    epoch: int
+    action: Action
+    spec: Spec = Spec()
+    lock: str = ""  # a file that the agent keeps locked until the services are down
+    revision: int = 0  # In `Progress`, it is the latest one with which the agent has finished.
+    assignment: Assignment = Assignment()  # Only that in the `Plan` is current.
+
+    def escalated(self, action: Action) -> "Job":
+        """Return a copy of the job with the more urgent of its own action and `action`.
+
+        `ABORT` is more urgent than `STOP`, and `STOP` than `RUN`. So a stop is never taken back.
+        """
+        urgency = Action.RUN, Action.STOP, Action.ABORT
+        return self._replace(action=max(self.action, action, key=urgency.index))
+
+
+class GuestOrder(NamedTuple):
+    """The addition to a `Job` that the agent needs to start the group's guests (virtual machines).
+
+    The daemon adds it to the plan once it has tried to fetch the guests' latest bundles from the
+    group's former host. A bundle has all that a guest needs to start, apart from its disks.
+    """
+
+    group: str
+    epoch: int
+    definitions: str  # the digest of the set from which the guests start
+    off: tuple[str, ...] = ()
+
+
+class Plan(NamedTuple):
+    """The file in which the daemon tells the agent what to run, and with which settings."""
+
+    setup: HostSetup = HostSetup()
+    candidacies: tuple[Spec, ...] = ()  # the groups that may come to this host
+    jobs: tuple[Job, ...] = ()
+    reboot_reason: str = ""
+    guest_orders: tuple[GuestOrder, ...] = ()
+
+
+class Change(NamedTuple):
+    """A change of the running services that has begun."""
+
+    revision: int
+    former: Spec
+    target: Spec
+    adopted: tuple[str, ...] = ()  # the mount points that already were as `target` wants them
+    error: str = ""  # Once this is set, the change is being undone.
+
+
+class Trigger(NamedTuple):
+    unit: str  # a timer, socket or path unit
+    service: str  # It is a template, such as a@.service, if each connection gets an instance.
+
+
+class Transient(NamedTuple):
+    """The mounts and snapshots on a running group's arrays that the next owner need not set up."""
+
+    mount_points: tuple[str, ...] = ()  # The services mount these by themselves.
+    devices: tuple[str, ...] = ()  # LVM's snapshots, by their names in `MAPPER`
+
+
+class GuestProgress(NamedTuple):
+    name: str
+    state: GuestState = GuestState.UNSTARTED
+    detail: str = ""  # An unstarted guest without it is only waiting for its turn.
+    crashes: int = 0
+    tried_ms: int = 0  # when libvirt was last asked to start it
+    is_starting: bool = False  # libvirt may still be working on that request
+    is_stopping: bool = False  # The agent has begun to stop it, so its end is no choice of a user.
+    # It has run here in this epoch, and has not left. So its files are newer than any bundle.
+    has_run: bool = False
+
+
+class DutyProgress(NamedTuple):
+    turn: int = 0  # the latest one that the agent has confirmed
+    error: str = ""
+    step: str = ""
+    guest: str = ""  # It is set before the migration of this guest to `peer` begins.
+    peer: str = ""
+    is_admitting: bool = False  # There may be copies here that were never resumed.
+
+
+class Progress(NamedTuple):
+    job: Job
+    setup: HostSetup
+    state: ServiceState = ServiceState.STARTING
+    detail: str = ""
+    devices: tuple[str, ...] = ()  # set before the first part starts; without them, none has
+    is_started: bool = False  # the start has ended, and is not repeated
+    start_error: str = ""
+    step: str = ""  # as in `ServiceStatus`
+    fault: str = ""
+    # The start program has certainly not run in this epoch, so the stop program is not needed.
+    # The default is the safe value for the file of an agent that does not know this field.
+    is_program_unused: bool = False
+    triggers: tuple[Trigger, ...] = ()  # set before those units start
+    own_mounts: tuple[str, ...] = ()  # the mount points that appeared while the services started
+    change: Change | None = None
+    change_error: str = ""  # as in `ServiceStatus`
+    guests: tuple[GuestProgress, ...] = ()
+    duty: DutyProgress = DutyProgress()
+
+
+class Unfit(NamedTuple):
+    """A group's name, and why clients could not reach that group's addresses on this host."""
+
+    name: str
+    detail: str
+
+
+class Report(NamedTuple):
+    """The file in which the agent saves each group's state, for the daemon and the next agent."""
+
+    runs: tuple[Progress, ...] = ()
+    is_leaving: bool = False
+    unfit: tuple[Unfit, ...] = ()
+
+
+class Mailbox:
+    def __init__(self, run_dir: Path) -> None:
+        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        self.run_dir = run_dir
+        self.directory = run_dir / f"failover-{boot_id}"
+        self.socket = run_dir / "agent.sock"
+
+    def create(self) -> None:
+        self.directory.mkdir(mode=0o700, exist_ok=True)
+        for old in {*self.run_dir.glob("failover-????????-*")} - {self.directory}:
+            shutil.rmtree(old, ignore_errors=True)
+
+    def plan(self) -> Plan:
+        return _parse_plan(self._read("plan") or "{}")
+
+    def report(self) -> Report:
+        return from_json(Report, json.loads(self._read("report") or "{}"), "report", strict=False)
+
+    def lease_ms(self) -> int:
+        return int(self._read("lease") or 0)
+
+    def write(self, record: Plan | Report) -> None:
+        self._write("plan" if isinstance(record, Plan) else "report", record)
+
+    def write_lease(self, until_ms: int) -> None:
+        self._write("lease", until_ms)
+
+    def revoke_lease(self) -> None:
+        (self.directory / "lease").unlink(missing_ok=True)
+
+    def _read(self, name: str) -> str:
+        try:
+            return (self.directory / name).read_text()
+        except (FileNotFoundError, NotADirectoryError, PermissionError):
+            return ""
+
+    def _write(self, name: str, value: object) -> None:
+        staged = self.directory / f"{name}.new"
+        staged.write_bytes(json_line(value))
+        staged.replace(self.directory / name)
+
+
+def json_line(value: Any) -> bytes:
+    return f"{json.dumps(to_json(value))}\n".encode()
+
+
+@lru_cache(maxsize=1)
+def _parse_plan(text: str) -> Plan:
+    return from_json(Plan, json.loads(text), "plan", strict=False)

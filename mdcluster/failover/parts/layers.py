@@ -1,0 +1,185 @@
+"""The LUKS devices and volume groups between a group's arrays and its file systems.
+
+* systemd opens a LUKS device from the host's /etc/crypttab, so mdcluster never sees a key.
+* LVM is shown only the group's own devices. It then neither waits for another array's held I/O,
+  nor needs an entry in the host's devices file.
+* The stop only removes mappings. `vgchange` and `cryptsetup` would first read their metadata,
+  which hangs or fails once the storage is gone.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from mdcluster.core.model.failover import Layer, LayerKind
+from mdcluster.failover.host.causes import why_unit_failed
+from mdcluster.failover.host.cgroups import Cgroups
+from mdcluster.failover.host.commands import Commands
+from mdcluster.failover.host.host import Host
+from mdcluster.failover.host.lvm_settings import Admission, volume_list
+from mdcluster.failover.host.stack import Devices
+from mdcluster.failover.model.names import luks_unit_name, luks_units
+from mdcluster.failover.model.records import MAPPER, HostSetup, Spec
+from mdcluster.failover.parts.part import Part, PartError
+
+
+def devices_of(host: Host, setup: HostSetup, spec: Spec) -> Devices:
+    unmounted = (one.array for one in spec.volumes if one.is_array and not one.mount_point)
+    return Devices(host.root, (host.device(array, setup) for array in unmounted))
+
+
+def name_clashes(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
+    """Yield a problem for each name of the group that a device-mapper device outside the group's
+    arrays already uses.
+
+    The names are those of the LUKS devices, the volume groups and the volumes in /dev/mapper. A
+    group without LUKS or LVM is not checked.
+    """
+    devices, clashes = devices_of(host, setup, spec), set[str]()
+    paths = {MAPPER + one.name for one in spec.layers if one.kind is LayerKind.LUKS}
+    paths |= {one.array for one in spec.volumes}
+    for device in devices.foreign() if spec.layers else ():
+        if (layer := devices.layer(device)) in spec.layers:
+            clashes.add(f"a {layer}")
+        elif (path := devices.path(device)) in paths:  # It may be a multipath alias.
+            clashes.add(path)
+    for clash in sorted(clashes):
+        cure = "rename one of them, or name that disk's array with --with-array"
+        yield f"this host also has {clash} on another disk; {cure}"
+
+
+class GroupReport(NamedTuple):
+    """The properties of one volume group. Each field is the `vgs` column of the same name."""
+
+    vg_missing_pv_count: str
+    vg_shared: str
+    vg_autoactivation: str
+    vg_systemid: str
+
+
+class VolumeGroup:
+    def __init__(self, commands: Commands, devices: Devices, name: str) -> None:
+        self._commands, self._devices, self._name = commands, devices, name
+
+    async def report(self) -> GroupReport:
+        columns = f"--options=vg_name,{','.join(GroupReport._fields)}"
+        output = await self._lvm("vgs", "--noheadings", "--binary", "--separator=|", columns)
+        for name, *fields in (line.strip().split("|") for line in output.splitlines()):
+            if name == self._name and len(fields) == len(GroupReport._fields):
+                return GroupReport(*fields)
+        raise PartError(f"vgs does not list the volume group {self._name}; see vgs --foreign")
+
+    async def snapshots(self) -> list[str]:
+        """Return the names in /dev/mapper of the volume group's snapshots.
+
+        A thin snapshot that `vgchange` would activate does not count, since somebody has made it a
+        volume of its own.
+        """
+        columns = "--options=lv_dm_path,lv_attr,origin"
+        output = await self._lvm("lvs", "--readonly", "--noheadings", "--separator=|", columns)
+        rows = (row for line in output.splitlines() if len(row := line.strip().split("|")) == 3)
+        return [
+            path.removeprefix(MAPPER)
+            for path, attributes, origin in rows
+            if origin and (attributes.startswith(("s", "S")) or attributes.endswith("k"))
+        ]
+
+    async def unshareable(self) -> list[str]:
+        """Return the logical volumes that must not be active on two hosts at once.
+
+        These are all but the plain linear and striped ones, because the others keep state in the
+        kernel.
+        """
+        columns = "--options=lv_name,lv_attr,segtype"
+        output = await self._lvm("lvs", "--readonly", "--noheadings", "--separator=|", columns)
+        rows = (row for line in output.splitlines() if len(row := line.strip().split("|")) == 3)
+        return [
+            name
+            for name, attributes, kind in rows
+            if not attributes.startswith("-") or kind not in ("linear", "striped")
+        ]
+
+    async def activate(self) -> None:
+        await self._activate()
+        if Layer(LayerKind.LVM, self._name) in self._devices.open_layers():
+            return
+        allowed = await volume_list(self._commands.run)
+        if allowed.admission(self._name) is not Admission.ADMITTED:
+            cause = f"LVM's activation filter has skipped the volume group {self._name}"
+            raise PartError(f"{cause}; {allowed.cure(self._name)}")
+
+    async def _activate(self) -> None:
+        if self._devices.are_read_only:
+            setting = f'--config=activation/read_only_volume_list=["{self._name}"]'
+            await self._lvm("vgchange", setting, "--activate=y")
+            return
+        # The flag is in the group's metadata, so it stops udev on every host, also at boot.
+        if (await self.report()).vg_autoactivation == "1":
+            await self._lvm("vgchange", "--setautoactivation=n")
+        await self._lvm("vgchange", "--activate=y")
+
+    async def _lvm(self, verb: str, *options: str) -> str:
+        devices, own = self._devices, Layer(LayerKind.LVM, self._name)
+        below = (one for one in (*devices.arrays, *devices.above()) if devices.layer(one) != own)
+        only = f"--devices={','.join(map(devices.path, below))}"
+        done = await self._commands.run("lvm", verb, only, *options, self._name)
+        if done.code:
+            raise PartError(f"{verb} has failed for {self._name}: {done.logged_summary(verb)}")
+        return done.output
+
+
+class Layers(Part):
+    def __init__(self, host: Host, commands: Commands, setup: HostSetup, spec: Spec) -> None:
+        self._commands, self._spec = commands, spec
+        self._devices = devices_of(host, setup, spec)
+        self._unlockers = Cgroups(host, luks_units(spec))
+
+    async def start(self) -> None:
+        try:
+            for layer in self._spec.layers:
+                self.step = f"opening the {layer}"
+                if layer.kind is LayerKind.LVM:
+                    await VolumeGroup(self._commands, self._devices, layer.name).activate()
+                elif layer not in self._devices.open_layers():
+                    await self._unlock(layer)
+        finally:
+            self.step = ""
+        await self.is_up()
+
+    async def _unlock(self, layer: Layer) -> None:
+        unit = luks_unit_name(layer.name)
+        # The unit may still count as active. A restart would not wait until udev shows the array.
+        for verb in ("stop", "reset-failed", "start"):
+            await self._commands.run("systemctl", verb, "--", unit)
+        if layer not in self._devices.open_layers():
+            if cause := await why_unit_failed(self._commands, unit):
+                raise PartError(f"cannot open the {layer}: {cause}; see /etc/crypttab")
+            cure = f"see /etc/crypttab and journalctl -u '{unit}'"
+            raise PartError(f"cannot open the {layer}; {cure}")
+
+    async def is_up(self) -> bool:
+        layers, paths = (
+            self._devices.open_layers(),
+            {*map(self._devices.path, self._devices.above())},
+        )
+        missing = [f"the {layer}" for layer in self._spec.layers if layer not in layers]
+        missing += [x.array for x in self._spec.volumes if x.is_mapped and x.array not in paths]
+        if missing:
+            raise PartError(f"{missing[0]} is not active; see lsblk")
+        return True
+
+    async def stop(self) -> None:
+        # Without the permit, no further unit starts. One that has begun could still open a device.
+        self._unlockers.kill()
+        unlocking = self._unlockers.pids()
+        for device in self._devices.above():
+            if name := self._devices.name(device):
+                # udev may itself be waiting for the storage.
+                await self._commands.run("dmsetup", "remove", "--retry", "--noudevsync", "--", name)
+            if self._devices.name(device):
+                path = self._devices.path(device)
+                raise PartError(f"{path} is still open; find its users with fuser -v")
+        if unlocking:
+            raise PartError(f"process {min(unlocking)} of systemd-cryptsetup has not ended yet")
+        if units := luks_units(self._spec):
+            # In a shutdown, systemd stops these units only after the daemon.
+            await self._commands.run("systemctl", "stop", "--no-block", "--", *units)

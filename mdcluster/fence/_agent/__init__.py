@@ -1,1 +1,0 @@
-"""The parts of fencing by a fence agent. The method itself is in `fence/agent.py`."""

@@ -1,1 +1,0 @@
-"""The parts of fencing by reservations. The method itself is in `fence/reservation.py`."""

@@ -1,1 +1,0 @@
-"""The parts of fencing by a watchdog. The device itself is in `fence/watchdog.py`."""

@@ -1,0 +1,1 @@
+"""Fencing by a fence agent. Start with `provider.py`."""

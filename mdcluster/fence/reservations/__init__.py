@@ -1,0 +1,1 @@
+"""Fencing by persistent reservations. Start with `provider.py`."""

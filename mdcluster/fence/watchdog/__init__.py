@@ -1,0 +1,1 @@
+"""Fencing by a watchdog. Start with `device.py`."""

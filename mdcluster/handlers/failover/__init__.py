@@ -1,0 +1,20 @@
+"""The failover verbs: check the candidates, commit the change, and wait for its result.
+
+The source calls a failover a *group*. Start with `commands.py`, which answers each verb and its dry
+run. `goals.py` decides when a command has its result.
+
+`configuring.py` runs the checks of `--failover`. `stacks.py` finds the layers and mounts on the
+arrays, `candidates.py` asks each candidate whether it could run the services, and `guests.py` has
+the guests copied and checked. For a running group, `live_changes.py` lists the arrays to activate
+and the services that would restart.
+
+Before a planned move, `users.py` asks the owner for other users of the arrays, and `migrations.py`
+asks whether the guests can migrate live.
+
+On each node, `link.py` passes the core's orders and these questions to the agent (`failover/`), and
+its reports back. `launcher.py` starts the agent, and `queries.py` has the checks that the daemon
+runs itself. `bundle_exchange.py` copies the guests' definitions between the nodes.
+
+`requests/failover.py` builds the changes, and `status/failover/` describes the result. mdcadm's
+side is in `tools/cli/failover.py` and `tools/commands/failover.py`.
+"""

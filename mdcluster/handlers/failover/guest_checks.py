@@ -1,0 +1,263 @@
+"""The daemon's checks of guests: before `--failover`, for the forecast, and for `--doctor`.
+
+A command's settings do not fit into the argument of a remote call. So the asked node keeps them as
+a draft, and sends only its token, with which the other node fetches the draft.
+"""
+
+import asyncio
+import json
+import re
+import secrets
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from subprocess import CompletedProcess
+from typing import Final
+
+from mdcluster.config.settings import Settings
+from mdcluster.control.checkup import Finding, Topic, errors, warnings
+from mdcluster.control.json_records import from_json
+from mdcluster.core.model.failover import Group, Services, Unfitness
+from mdcluster.core.model.ids import ArrayId, NodeId
+from mdcluster.core.node import Node
+from mdcluster.core.rules.failover.groups import clipped, group_of
+from mdcluster.core.rules.failover.guests import guests_off
+from mdcluster.errors import MdclusterError
+from mdcluster.failover.guests import checks, memory
+from mdcluster.failover.guests.bundles import stamp_epoch
+from mdcluster.failover.guests.domain import Domain, GuestError
+from mdcluster.failover.guests.obstacles import PROGRAM_OBSTACLE
+from mdcluster.failover.guests.processes import find_qemu
+from mdcluster.failover.guests.virsh import QUERY_S, Virsh
+from mdcluster.failover.host.commands import PATH, Outcome
+from mdcluster.failover.model.guests import Draft, Prepared, is_guest_name
+from mdcluster.failover.model.records import Hazard, Problem, Spec
+from mdcluster.handlers.failover.bundle_exchange import CALL_S, Exchange
+from mdcluster.host.programs import normal_priority_prefix, run_program
+from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.scheduling.workers import Workers
+
+STEP_S: Final = 60.0
+# virsh looks a word up as a UUID first if it has 36 characters, wherever its separators are.
+_UUID: Final = re.compile(r"(?=.{36}$)([- ]*[0-9a-f]{2}){16}", re.IGNORECASE)
+NO_HOOK: Final = (
+    "libvirt's hook is missing or old, so virsh could start a guest on two hosts during a "
+    "migration; install it as LIBVIRT.md describes"
+)
+
+
+class Inspector:
+    def __init__(
+        self,
+        node: Node,
+        calls: RemoteCalls,
+        exchange: Exchange,
+        settings: Callable[[], Settings],
+        spec_of: Callable[[Services], Spec],
+    ) -> None:
+        self._node, self._calls, self._exchange = node, calls, exchange
+        self._settings, self._spec_of = settings, spec_of
+        self._workers = Workers()
+        self._drafts: dict[str, Draft] = {}
+        calls.methods["guests_prepare"] = self._on_prepare
+        calls.methods["guests_draft"] = self._on_draft
+        calls.methods["guests_pack"] = self._on_pack
+        calls.methods["guests_check"] = self._on_check
+        calls.methods["guests_arrival_check"] = self._on_arrival_check
+
+    # --- stored groups -------------------------------------------------------------------------
+
+    def subject(self) -> object:
+        """Return a value that changes whenever the guests need to be checked again."""
+        groups = self._exchange.groups()
+        return [(x.definitions, x.guests, self._exchange.problems(x)) for x in groups]
+
+    async def start_problems(self) -> tuple[Unfitness, ...]:
+        """Return, for each group that this host could take over, the first problem that would keep
+        a guest from starting here properly. Groups without such a problem are left out."""
+        groups = [one for one in self._exchange.groups() if not self._exchange.owns(one)]
+        found = zip(groups, await asyncio.gather(*map(self._group_problems, groups)), strict=True)
+        fatal = ((group, [x for x in some if not isinstance(x, Hazard)]) for group, some in found)
+        return tuple(Unfitness(group.key, clipped(texts[0])) for group, texts in fatal if texts)
+
+    async def findings(self) -> list[Finding]:
+        texts = [
+            f"the failover of {self._spec_of(group.config.services).name}: {text}"
+            for group in self._exchange.groups()
+            for text in _texts(await self._group_problems(group))
+        ]
+        return [*errors(Topic.HOST, *texts), *await self._hook_findings()]
+
+    async def _hook_findings(self) -> list[Finding]:
+        for group in self._exchange.groups()[:1]:
+            copies = self._exchange.copies(group.key)
+            with suppress(MdclusterError):  # The other checks report files that cannot be read.
+                if not await copies.in_thread(copies.files.has_current_hook):
+                    return warnings(Topic.HOST, NO_HOOK)
+        return []
+
+    async def _group_problems(self, group: Group) -> list[Problem]:
+        services, host = group.config.services, self._host_of(group)
+        try:
+            await self._exchange.find_set(group)
+            found = await self._problems(services, group.definitions, host)
+        except MdclusterError as error:
+            found = [str(error)]
+        return [*self._exchange.problems(group), *found]
+
+    def _host_of(self, group: Group) -> str:
+        return group.ownership.owner.node if group.ownership else group.key
+
+    # --- the checks ----------------------------------------------------------------------------
+
+    async def _problems(self, services: Services, digest: str, host: str) -> list[Problem]:
+        key, spec = services.volumes[0].array, self._spec_of(services)
+        copies = self._exchange.copies(key)
+        if not (domains := await self._domains(key, digest, services.guests)):
+            return []
+        files, is_host = copies.files, host == self._node.env.me.node
+
+        def of_files() -> Iterator[Problem]:
+            for domain in domains:
+                yield from checks.file_problems(files, domain, spec)
+                if is_host and find_qemu(files, domain.name):
+                    live = files.live_domain(domain.name)
+                    yield from checks.storage_problems(live or domain, spec)
+
+        found = await copies.in_thread(lambda: [*of_files()])
+        virsh = Virsh(partial(self._run, key), self._settings().failover.virsh_program or "")
+        found += [text async for text in checks.libvirt_problems(virsh, domains)]
+        wanted = await self._memory_with_neighbours(key, domains, host)
+        if lack := await copies.in_thread(partial(memory.shortfall, files, wanted)):
+            found.append(f"the guests would not fit: {lack}; add memory, or make guests smaller")
+        return found
+
+    async def _domains(self, key: str, digest: str, guests: Iterable[str]) -> list[Domain]:
+        copies = self._exchange.copies(key)
+        bundles = await copies.bundles(digest)
+        return await copies.in_thread(lambda: [bundles[x].domain for x in guests if x in bundles])
+
+    async def _memory_with_neighbours(
+        self, key: ArrayId, domains: list[Domain], host: str
+    ) -> dict[str, int]:
+        """Return the memory in KiB of each guest that this host would take over if `host` died.
+
+        These are `domains`, which belong to the group `key`, and the guests of the other groups on
+        `host`. Guests that are shut down are left out.
+        """
+        domains, off = [*domains], set[str]()
+        for group in self._exchange.groups():
+            off.update(guests_off(group))
+            if group.key != key and self._host_of(group) == host:
+                guests = group.config.services.guests
+                domains += await self._domains(group.key, group.definitions, guests)
+        return {one.name: one.memory_kib for one in domains if one.name not in off}
+
+    async def _run(self, key: str, *argv: str) -> Outcome:
+        def call() -> CompletedProcess[str]:
+            command = [*normal_priority_prefix(argv[0], PATH), *argv]
+            return run_program(command, QUERY_S, env={"PATH": PATH})
+
+        done = await self._workers.run(f"virsh for {key}", round(3000 * QUERY_S), call)
+        return Outcome(done.returncode, done.stderr if done.returncode else done.stdout)
+
+    # --- a command -----------------------------------------------------------------------------
+
+    async def _on_arrival_check(self, _: NodeId, key: str) -> str:
+        """Return why the guests of the group `key` could not migrate to this host, or ''.
+
+        Only two obstacles are checked: a lack of memory, and a `[failover] start_program`, which
+        cannot run on two hosts at once.
+        """
+        if (group := group_of(self._node.stable_state.cluster, key)) is None:
+            return ""
+        if self._settings().failover.start_program:
+            return PROGRAM_OBSTACLE
+        running = {*group.config.services.guests} - {*guests_off(group)}
+        domains = await self._domains(group.key, group.definitions, running)
+        copies, wanted = self._exchange.copies(group.key), {x.name: x.memory_kib for x in domains}
+        return await copies.in_thread(partial(memory.shortfall, copies.files, wanted))
+
+    async def _on_prepare(self, caller: NodeId, argument: str) -> Prepared:
+        """Have each candidate check the guests in the settings that `--failover` is about to
+        propose. `argument` has those settings, as a `Draft` in JSON.
+
+        If the draft names no set of definitions, the node on which the new guests are defined first
+        packs their files into one. Return the set's digest, and each candidate's problems.
+        """
+        if caller != self._node.env.me.node:
+            raise GuestError("only its own commands may ask for that")
+        draft = from_json(Draft, json.loads(argument), "draft")
+        if not draft.definitions:
+            with self._published(draft) as token:
+                digest = await self._calls.call(draft.source, "guests_pack", token, STEP_S)
+            draft = draft._replace(definitions=str(digest))
+        with self._published(draft) as token:
+            answers = await asyncio.gather(*(self._ask(node, token) for node in draft.candidates))
+        return Prepared(draft.definitions, tuple(answers))
+
+    async def _ask(self, node: NodeId, token: str) -> tuple[str, ...]:
+        try:
+            return tuple(map(str, await self._calls.call(node, "guests_check", token, STEP_S)))
+        except MdclusterError as error:
+            return (f"not checked: {error}",)
+
+    @contextmanager
+    def _published(self, draft: Draft) -> Iterator[str]:
+        self._drafts[token := secrets.token_hex(8)] = draft
+        try:
+            yield token
+        finally:
+            del self._drafts[token]
+
+    async def _on_draft(self, _: NodeId, token: str) -> Draft:
+        if token not in self._drafts:
+            raise GuestError("the command has ended")
+        return self._drafts[token]
+
+    async def _draft(self, caller: NodeId, token: str) -> Draft:
+        reply = await self._calls.call(caller, "guests_draft", token, CALL_S)
+        draft = from_json(Draft, reply, "draft", strict=False)
+        if not all(map(is_guest_name, draft.services.guests)):
+            raise GuestError("the command names an impossible guest")
+        if guest := next(filter(_UUID.fullmatch, draft.services.guests), ""):
+            cure = "give the name from virsh list --all, or change that name with virsh domrename"
+            raise GuestError(f"{guest} has the form of a UUID, which cannot name a guest; {cure}")
+        return draft
+
+    async def _on_pack(self, caller: NodeId, token: str) -> str:
+        """Pack this host's files of the guests that `--failover` is about to propose into a set of
+        bundles, and return the set's digest. `token` names the proposed settings on `caller`.
+
+        A guest that already belongs to the group may have run elsewhere since. So it keeps its
+        bundle, unless its files here are current.
+        """
+        draft, stable_state = await self._draft(caller, token), self._node.stable_state
+        key, guests = draft.services.volumes[0].array, draft.services.guests
+        copies, state = self._exchange.copies(key), stable_state.array(key)
+        group = group_of(stable_state.cluster, key)
+        basis, kept = "", set[str]()
+        if group and group.config.services.guests:
+            await self._exchange.find_set(group)
+            basis = self._exchange.basis(group)
+            if not draft.force or await copies.bundles(basis):
+                kept = {*group.config.services.guests}
+        # While no host runs the group, the files that a command takes outdate its last owner's.
+        is_stopped = group is not None and group.ownership is None
+        epoch = stamp_epoch(state.last_join_epoch if state else 0, is_alone=is_stopped)
+        return await copies.pack(guests, basis, epoch, {*guests} - kept, kept - {*guests})
+
+    async def _on_check(self, caller: NodeId, token: str) -> list[str]:
+        draft = await self._draft(caller, token)
+        key = draft.services.volumes[0].array
+        try:
+            if draft.source != self._node.env.me.node:
+                await self._exchange.fetch(key, draft.source, draft.definitions)
+        except MdclusterError as error:
+            if not await self._exchange.copies(key).bundles(draft.definitions):
+                return [f"cannot fetch the guests' definitions: {error}"]
+        return _texts(await self._problems(draft.services, draft.definitions, draft.source))
+
+
+def _texts(problems: Iterable[Problem]) -> list[str]:
+    return [*dict.fromkeys(one.text if isinstance(one, Hazard) else one for one in problems)]

@@ -1,0 +1,512 @@
+"""The daemon's link between the core and the agent. The agent is started only when needed."""
+
+import asyncio
+import json
+import logging
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from mdcluster.config.settings import Settings
+from mdcluster.control.checkup import Finding, Topic, errors
+from mdcluster.control.json_records import from_json, to_json
+from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
+from mdcluster.core.events import ServicesObserved
+from mdcluster.core.model import failover as model
+from mdcluster.core.model.failover import Action, Readiness, ServiceState
+from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.model.ids import ArrayId, NodeId
+from mdcluster.core.node import Node
+from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.forecast.facts import Difference
+from mdcluster.errors import MdclusterError
+from mdcluster.failover.guests.reactions import statuses_of
+from mdcluster.failover.model.differences import difference
+from mdcluster.failover.model.layout import source_of
+from mdcluster.failover.model.names import full_unit_name
+from mdcluster.failover.model.records import (
+    CLAIMS_KEY,
+    FATAL_KEY,
+    MIGRATION_KEY,
+    TRANSIENT_KEY,
+    USERS_KEY,
+    Assignment,
+    HostSetup,
+    Job,
+    Plan,
+    Progress,
+    Spec,
+    Transient,
+    Volume,
+    json_line,
+)
+from mdcluster.fence.service_locks import lock_path
+from mdcluster.handlers.failover.bundle_exchange import Exchange
+from mdcluster.handlers.failover.guest_checks import Inspector
+from mdcluster.handlers.failover.launcher import POLL_S, Launcher
+from mdcluster.handlers.failover.queries import HostQueries
+from mdcluster.mesh.mesh import Mesh
+from mdcluster.runtime.loop import Runtime
+from mdcluster.scheduling.tasks import start_monitor
+
+log = logging.getLogger("mdcluster.daemon")
+
+CHECK_TIMEOUT_S: Final = 28.0
+MIGRATION_CHECK_TIMEOUT_S: Final = 55.0
+USERS_TIMEOUT_S: Final = 9.0
+USERS_NAMED_MAX: Final = 8
+LINGER_S: Final = 30.0
+"""How long an agent without groups keeps running after a check, since a new group often follows."""
+RETRY_S: Final = 0.2
+QUIET_ATTEMPTS: Final = 5
+
+
+class AgentLink:
+    def __init__(
+        self, node: Node, runtime: Runtime, mesh: Mesh, settings: Callable[[], Settings]
+    ) -> None:
+        self._node, self._runtime, self._settings = node, runtime, settings
+        self._launcher = Launcher(settings().paths.run_dir)
+        self._mailbox = self._launcher.mailbox
+        self._written, self._report = self._mailbox.plan(), self._mailbox.report()
+        # The arrays of an embedded daemon have ended with it.
+        least = Action.ABORT if self._written.setup.is_embedded else Action.RUN
+        self._jobs = {job.group: job.escalated(least) for job in self._written.jobs}
+        self._reboot_reason = self._written.reboot_reason
+        self._agent: asyncio.StreamWriter | None = None
+        self._observed: ServicesObserved | None = None
+        self._is_needed, self._is_connected = asyncio.Event(), asyncio.Event()
+        self._next_publish: asyncio.TimerHandle | None = None
+        self._recent_checks = 0
+        self._is_leaving = False
+        self._agent_error = self._lease_error = ""
+        self.queries = HostQueries(self._setup, self._candidacies, self._transient)
+        calls, spec_of = runtime.remote_calls, self._spec_of
+        self._bundles = Exchange(node, calls, mesh, settings, spec_of, self._on_bundles_changed)
+        self.guest_checks = Inspector(node, calls, self._bundles, settings, spec_of)
+
+    def start(self) -> None:
+        runtime, on_stored = self._runtime, self._runtime.on_cluster_stored
+
+        def on_cluster_stored() -> None:
+            on_stored()
+            self.publish()
+
+        runtime.on_cluster_stored = on_cluster_stored
+        runtime.remote_calls.methods["failover_check"] = self._on_check
+        runtime.remote_calls.methods["failover_address_check"] = self._on_address_check
+        runtime.remote_calls.methods["failover_stack"] = self.queries.on_stack
+        runtime.remote_calls.methods["failover_nfs_check"] = self.queries.on_nfs_check
+        runtime.remote_calls.methods["failover_program_check"] = self.queries.on_program_check
+        runtime.remote_calls.methods["failover_layer_check"] = self._on_layer_check
+        runtime.remote_calls.methods["failover_users"] = self._on_users
+        runtime.remote_calls.methods["failover_migration_check"] = self._on_migration_check
+        runtime.route(ControlServices, self._on_order)
+        runtime.route(AllowServices, self._on_lease)
+        runtime.route(RebootHost, self._on_reboot)
+        self.publish()
+        self._tell_core()
+        self._task = start_monitor("failover agent link", self._stay_connected)
+
+    async def close(self) -> None:
+        self._bundles.close()
+        self._task.cancel()
+        await asyncio.wait([self._task])
+        if all(run.state is ServiceState.DOWN for run in self._report.runs):
+            await self._launcher.reap()
+
+    async def leave(self, on_wait: Callable[[float], None]) -> None:
+        """Have this node's services stopped, and wait up to `[failover] timeout_ms` for that.
+
+        If there is anything to wait for, `on_wait` is first called with that limit in seconds.
+        After the wait, the other candidates get a short time to fetch the guests' latest
+        definitions.
+        """
+        self._is_leaving = True
+        self._tell_core()
+        if not self._is_stopping():
+            return
+        groups = self._node.stable_state.cluster.failovers
+        owned = {one.key for one in groups if self._node.has_services(one.key)}
+        limit_s = self._settings().failover.timeout_ms / 1000
+        log.info("waiting up to %g s for the services of this node's failovers to stop", limit_s)
+        on_wait(limit_s)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limit_s):
+                while self._is_stopping() and not self._runtime.ended.is_set():  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_S)
+        await self._bundles.hand_over(owned)
+
+    def _is_stopping(self) -> bool:
+        stuck = {run.job.group for run in self._report.runs if run.state is ServiceState.STUCK}
+        groups = self._node.stable_state.cluster.failovers
+        return any(self._node.has_services(x.key) for x in groups if x.key not in stuck)
+
+    # --- from the core to the agent --------------------------------------------------------
+
+    def _on_order(self, effect: ControlServices) -> None:
+        order, job = effect.order, self._jobs.get(effect.order.group)
+        spec = _spec(order.services, order.array_names) if order.services else Spec()
+        if job is None or job.epoch != order.epoch:
+            lock = self._service_lock()
+            job = Job(order.group, order.epoch, order.action, spec, lock, order.revision)
+        elif order.revision > job.revision:
+            job = job._replace(spec=spec, revision=order.revision)
+        if order.turn > job.assignment.turn:
+            job = job._replace(assignment=Assignment(order.turn, order.duty, order.peer))
+        self._jobs[order.group] = job.escalated(order.action)
+        self._bundles.on_order(order)
+        self.publish()
+
+    def _on_bundles_changed(self) -> None:
+        self.publish()
+        self._tell_core()
+
+    def _service_lock(self) -> str:
+        config, lock_dir = self._node.config, self._settings().paths.lock_dir.absolute()
+        return "" if config.arrays_outlive_daemon else str(lock_path(lock_dir, config.me))
+
+    def _on_lease(self, effect: AllowServices) -> None:
+        try:
+            if not self._mailbox.directory.exists():
+                self._mailbox.create()
+            self._mailbox.write_lease(effect.until_ms)
+            self._note_lease_error("")
+        except OSError as error:
+            log.error("cannot renew the lease of the failovers: %s", error)
+            if effect.until_ms < self._mailbox.lease_ms():
+                self._mailbox.revoke_lease()
+            cause = f"the services pause, because {self._mailbox.run_dir} cannot be written"
+            self._note_lease_error(f"{cause}: {error.strerror}")
+        self._ring()
+
+    def _note_lease_error(self, text: str) -> None:
+        if text != self._lease_error:
+            self._lease_error = text
+            asyncio.get_running_loop().call_soon(self._tell_core)
+
+    def _on_reboot(self, effect: RebootHost) -> None:
+        log.critical("this host must reboot: %s", effect.why)
+        self._reboot_reason = effect.why
+        self.publish()
+
+    def publish(self) -> None:
+        """Update the plan, which is the file that tells the agent what to run.
+
+        It is built from the core's latest orders, the cluster's groups and this node's settings.
+        """
+        groups = {group.key for group in self._node.stable_state.cluster.failovers}
+        down = {x.job[:2] for x in self._report.runs if x.state is ServiceState.DOWN}
+        self._jobs = {
+            group: job
+            for group, job in self._jobs.items()
+            if group in groups or (group, job.epoch) not in down
+        }
+        self._bundles.start_if_needed()
+        jobs, guest_orders = (*self._jobs.values(),), self._bundles.orders()
+        plan = Plan(self._setup(), self._candidacies(), jobs, self._reboot_reason, guest_orders)
+        has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
+        # The agent must also run once more to remove the unit files of the last group.
+        if has_work or self._recent_checks or self._written.candidacies:
+            self._is_needed.set()
+        elif self._agent:
+            self._is_needed.clear()
+            self._agent.close()
+        if self._is_needed.is_set() and plan != self._written:
+            try:
+                self._mailbox.create()
+                self._mailbox.write(plan)
+                self._written = plan
+            except OSError as error:
+                log.error("cannot instruct the failover agent: %s", error)
+            self._ring()
+            # The next call repeats a failed write, or dismisses an agent that has no work left.
+            if self._next_publish:
+                self._next_publish.cancel()
+            self._next_publish = asyncio.get_running_loop().call_later(RETRY_S, self.publish)
+
+    def _ring(self) -> None:
+        agent = self._agent
+        if agent and not agent.is_closing() and not agent.transport.get_write_buffer_size():
+            agent.write(b"\n")
+
+    def _setup(self) -> HostSetup:
+        settings, config = self._settings(), self._node.config
+        return HostSetup(
+            node=config.name,
+            has_systemd=self._launcher.has_systemd,
+            nbd_dir="" if config.arrays_outlive_daemon else str(settings.paths.nbd_dir),
+            start_program=settings.failover.start_program or "",
+            stop_program=settings.failover.stop_program or "",
+            timeout_ms=settings.failover.timeout_ms,
+            state_dir=str(settings.paths.state_dir.absolute()),
+            virsh_program=settings.failover.virsh_program or "",
+            libvirt_root=str(settings.failover.libvirt_root),
+        )
+
+    def _candidacies(self) -> tuple[Spec, ...]:
+        me = self._node.config
+        return tuple(
+            _spec(group.config.services, map(self._name_of, group.arrays))
+            for group in self._node.stable_state.cluster.failovers
+            if not me.spectator and (not group.config.nodes or me.name in group.config.nodes)
+        )
+
+    def _spec_of(self, services: model.Services) -> Spec:
+        return _spec(services, map(self._name_of, services.arrays))
+
+    def _name_of(self, array: str) -> str:
+        state = self._node.stable_state.array(ArrayId(array))
+        return state.name if state else array
+
+    # --- from the agent to the core --------------------------------------------------------
+
+    async def _stay_connected(self) -> None:
+        failures = 0
+        while await self._is_needed.wait():
+            try:
+                await self._follow_agent()
+                failures = 0
+            except (OSError, ValueError, MdclusterError) as error:
+                failures += 1
+                if failures == QUIET_ATTEMPTS:
+                    hint = self._launcher.log_hint
+                    log.error("the failover agent does not answer (%s); see %s", error, hint)
+                    self._agent_error = f"no failover agent watches the services; see {hint}"
+            self._tell_core()
+            await asyncio.sleep(RETRY_S)
+            if not self._is_needed.is_set():
+                await self._launcher.reap()
+
+    async def _follow_agent(self) -> None:
+        reader, writer = await self._launcher.connect()
+        try:
+            writer.write(b"\n")
+            while await reader.read(4096):
+                self._agent, self._report = writer, self._mailbox.report()
+                self._bundles.on_report(self._report)
+                self._agent_error = ""
+                if not self._is_connected.is_set():
+                    self._is_connected.set()
+                    self._ring()
+                self._tell_core()
+                self.publish()
+        finally:
+            self._agent = None
+            self._is_connected.clear()
+            writer.close()
+
+    def _tell_core(self) -> None:
+        readiness = Readiness.READY if self._agent else Readiness.ABSENT
+        if self._is_leaving or (self._agent and self._report.is_leaving):
+            readiness = Readiness.LEAVING
+        statuses = tuple(map(self._status_of, self._report.runs))
+        details = dict(self._report.unfit)
+        unfit = tuple(
+            model.Unfitness(group.key, detail)
+            for group in self._node.stable_state.cluster.failovers
+            if (detail := details.get(self._name_of(group.key)))
+        )
+        if (observed := ServicesObserved(readiness, statuses, unfit)) != self._observed:
+            self._observed = observed
+            self._runtime.feed(observed)
+
+    def _status_of(self, run: Progress) -> model.ServiceStatus:
+        """Convert `run`, the state that the agent has saved for one group, to a status for the
+        core.
+
+        That state may be stale if the agent does not answer, or if the daemon cannot write the
+        service lease (the time until which the services may run). A group that was up or starting
+        is then reported as starting, with that cause.
+        """
+        doubt = self._agent_error or self._lease_error
+        if doubt and run.state in (ServiceState.STARTING, ServiceState.UP):
+            # This outage moves nothing, since the agent could not carry out a stop either.
+            run = run._replace(state=ServiceState.STARTING, detail=doubt, step="", fault="")
+        group, epoch = ArrayId(run.job.group), run.job.epoch
+        status = model.ServiceStatus(group, epoch, run.state, run.detail, run.step, run.fault)
+        definitions = self._bundles.definitions(group, run.job.spec.guests)
+        status = replace(status, guests=statuses_of(run), definitions=definitions)
+        status = replace(status, turn=run.duty.turn, duty_error=clipped(run.duty.error))
+        if run.state is ServiceState.UP and run.duty.step:
+            status = replace(status, step=clipped(run.duty.step))
+        return replace(status, revision=run.job.revision, change_error=run.change_error)
+
+    # --- checks ----------------------------------------------------------------------------
+
+    async def findings(self) -> list[Finding]:
+        specs = self._candidacies()
+        results = zip(specs, await asyncio.gather(*map(self._check, specs)), strict=True)
+        texts = (
+            f"the failover of {spec.name}: {text}" for spec, found in results for text in found
+        )
+        return [*errors(Topic.HOST, *texts), *await self.guest_checks.findings()]
+
+    @property
+    def agent_problem(self) -> str:
+        """Why this node can take over no group: its agent is silent, or the host is shutting down.
+
+        This is '' if neither is so, or if the node is a candidate for no group.
+        """
+        if self._observed is None or not self._written.candidacies:
+            return ""
+        return {
+            Readiness.ABSENT: f"the failover agent does not answer; see {self._launcher.log_hint}",
+            Readiness.LEAVING: "the host is shutting down",
+        }.get(self._observed.readiness, "")
+
+    @property
+    def unfit(self) -> tuple[model.Unfitness, ...]:
+        return self._observed.unfit if self._observed else ()
+
+    async def start_problems(self) -> tuple[model.Unfitness, ...]:
+        """Return the problems that would make a start on this host fail, for each group that may
+        come here. The agent's check and the guests' check each give at most one for a group."""
+        groups = self._node.stable_state.cluster.failovers
+        keys = {self._name_of(group.key): group.key for group in groups}
+
+        async def check(spec: Spec) -> Iterable[model.Unfitness]:
+            try:
+                question = {**to_json(spec), FATAL_KEY: True}
+                texts = await asyncio.wait_for(self._ask(question), CHECK_TIMEOUT_S)
+            except TimeoutError:
+                texts = [f"its check does not end; see {self._launcher.log_hint}"]
+            return [model.Unfitness(keys[spec.name], clipped(text)) for text in texts[:1]]
+
+        of_guests = self.guest_checks.start_problems()
+        found = await asyncio.gather(*map(check, self._candidacies()), of_guests)
+        return tuple(one for some in found for one in some)
+
+    async def _on_check(self, _: NodeId, argument: str) -> list[str]:
+        return await self._check(self._asked_spec(argument))
+
+    async def _on_layer_check(self, _: NodeId, argument: str) -> list[str]:
+        return await self.queries.layer_warnings(self._asked_spec(argument))
+
+    async def _on_address_check(self, _: NodeId, argument: str) -> list[str]:
+        try:
+            answer = await self._start_and_ask({CLAIMS_KEY: self._asked_spec(argument)})
+        except TimeoutError:  # The check of the services reports a silent agent.
+            return []
+        # An agent of 0.8 or older takes the question for a check, and answers with a list.
+        return list(answer[CLAIMS_KEY]) if isinstance(answer, dict) else []
+
+    def _asked_spec(self, argument: str) -> Spec:
+        try:
+            asked = from_json(model.Services, json.loads(argument), "services", strict=False)
+        except (ValueError, RecursionError):
+            raise MdclusterError("the services to check are not valid JSON") from None
+        return _spec(asked, (self._name_of(x.array) for x in asked.volumes))
+
+    async def _check(self, spec: Spec) -> list[str]:
+        try:
+            return list(await self._start_and_ask(spec))
+        except TimeoutError:
+            return [f"the failover agent does not answer; see {self._launcher.log_hint}"]
+
+    async def _start_and_ask(self, question: object) -> Any:
+        """Start the agent if necessary, and return its answer to the question.
+
+        Raise TimeoutError if the agent does not answer in time.
+        """
+        self._recent_checks += 1
+        self.publish()
+        try:
+            async with asyncio.timeout(CHECK_TIMEOUT_S):
+                return await self._ask(question)
+        finally:
+            asyncio.get_running_loop().call_later(LINGER_S, self._forget_check)
+
+    async def _on_migration_check(self, caller: NodeId, argument: str) -> str:
+        group, _, peer = argument.partition("/")
+        cluster = self._node.stable_state.cluster
+        # The agent connects to the peer as root, so it must be one of the cluster's own nodes.
+        if not (cluster.voter(caller) and cluster.voter_named(peer)):
+            raise MdclusterError("guests migrate only between voters")
+        try:
+            question = {MIGRATION_KEY: [group, peer]}
+            answer = await asyncio.wait_for(self._ask(question), MIGRATION_CHECK_TIMEOUT_S)
+        except TimeoutError:
+            raise MdclusterError("the failover agent does not answer") from None
+        return str(answer[MIGRATION_KEY]) if isinstance(answer, dict) else ""
+
+    async def _on_users(self, _: NodeId, group: str) -> list[str]:
+        if group not in self._jobs:
+            return []
+        try:
+            answer = await asyncio.wait_for(self._ask({USERS_KEY: group}), USERS_TIMEOUT_S)
+        except TimeoutError:
+            return [f"the search for other users does not end; see {self._launcher.log_hint}"]
+        # An agent of 0.7 takes the question for a check, and answers with a list.
+        users: list[str] = answer[USERS_KEY] if isinstance(answer, dict) else []
+        if len(users) > USERS_NAMED_MAX:
+            return [*users[:USERS_NAMED_MAX], f"{len(users) - USERS_NAMED_MAX} more"]
+        return users
+
+    async def _transient(self, name: str) -> Transient:
+        """Ask the agent what the next owner of the group `name` need not set up: its LVM snapshots,
+        and the mounts that its services make themselves.
+
+        The result is empty if the group does not run here. Raise `MdclusterError` if the agent
+        cannot tell.
+        """
+        if not any(
+            x.job.spec.name == name and x.state is not ServiceState.DOWN for x in self._report.runs
+        ):
+            return Transient()
+        with suppress(TimeoutError):
+            answer = await asyncio.wait_for(self._ask({TRANSIENT_KEY: name}), USERS_TIMEOUT_S)
+            # An agent of 0.8 or older takes the question for a check, and answers with a list.
+            if isinstance(answer, dict) and answer[TRANSIENT_KEY] is not None:
+                return from_json(Transient, answer[TRANSIENT_KEY], "transient", strict=False)
+        raise MdclusterError(
+            f"the failover agent cannot examine {name}; see {self._launcher.log_hint}"
+        )
+
+    async def differences(self) -> tuple[Difference, ...]:
+        """Return how the mounts, LUKS devices and volume groups of the groups that run here differ
+        from their configuration. A group whose services are being changed is skipped."""
+        stable_state, found = self._node.stable_state, []
+        groups, me = stable_state.cluster.failovers, self._node.env.me
+        names = {ArrayId(key): self._name_of(key) for key in stable_state.entries}
+        taken = {array for group in groups for array in group.held_arrays}
+        for group in groups if stable_state.cluster.supports(Feature.WHOLE_STACKS) else ():
+            owned, services = group.ownership, group.config.services
+            is_here = owned and (owned.owner, owned.stage) == (me, model.Stage.RUNNING)
+            if is_here and not group.former_services:
+                spec = _spec(services, map(self._name_of, group.arrays))
+                compare = partial(difference, services, names=names, taken=taken)
+                found.append(await self.queries.difference(spec, compare))
+        return tuple(filter(None, found))
+
+    async def _ask(self, question: object) -> Any:
+        while True:
+            await self._is_connected.wait()
+            with suppress(OSError, ValueError):  # The agent is being replaced.
+                reader, writer = await asyncio.open_unix_connection(self._mailbox.socket)
+                with closing(writer):
+                    writer.write(json_line(question))
+                    return json.loads(await reader.read())
+            await asyncio.sleep(RETRY_S)
+
+    def _forget_check(self) -> None:
+        self._recent_checks -= 1
+        self.publish()
+
+
+def _spec(services: model.Services, names: Iterable[str]) -> Spec:
+    named = dict(zip(services.arrays, names, strict=True))
+    listed = dict.fromkeys((*services.volumes, *services.mounts))
+    volumes = tuple(Volume(source_of(x, named), x.mount_point, x.mount_options) for x in listed)
+    units = tuple(map(full_unit_name, services.units))
+    return Spec(
+        volumes,
+        services.address,
+        services.interface,
+        units,
+        services.layers,
+        services.more_addresses,
+        services.guests,
+    )

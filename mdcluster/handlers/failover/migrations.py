@@ -1,0 +1,58 @@
+"""The check that a group's guests can migrate live, before a command moves them."""
+
+import asyncio
+import logging
+from typing import Final
+
+from mdcluster.core.model.cluster import ClusterState, Voter
+from mdcluster.core.model.failover import Group, Mode, Stage
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.rules.failover.groups import is_candidate
+from mdcluster.core.rules.failover.migration import obstacle
+from mdcluster.errors import MdclusterError
+from mdcluster.runtime.remote import RemoteCalls
+
+log = logging.getLogger(__name__)
+
+_TIMEOUT_S: Final = 60.0
+
+
+def _has_live_guests(group: Group) -> bool:
+    """Return whether a move of the group would begin a live migration."""
+    is_live = group.ownership and group.ownership.stage in (Stage.STARTING, Stage.RUNNING)
+    return bool(is_live and group.config.services.guests and group.mode is Mode.AUTOMATIC)
+
+
+async def why_impossible(
+    calls: RemoteCalls, cluster: ClusterState, group: Group, target: str
+) -> str:
+    """Return why the guests could not migrate to `target`, or '' if nothing prevents it. With an
+    empty `target`, return a reason only if they could migrate to none of the candidates.
+
+    A silent node is no obstacle, since a migration that fails stops nothing.
+    """
+    if group.migration or not (group.ownership and _has_live_guests(group)):
+        return ""
+    if why := obstacle(group.config.services):
+        return why
+    owner = group.ownership.owner.node
+
+    async def ask(node: NodeId | None, method: str, argument: str) -> str:
+        try:
+            return str(await calls.call(node, method, argument, _TIMEOUT_S)) if node else ""
+        except MdclusterError as error:
+            log.warning("cannot check a migration: %s", error)
+            return ""
+
+    async def problem(peer: Voter) -> str:
+        sending, receiving = await asyncio.gather(
+            ask(owner, "failover_migration_check", f"{group.key}/{peer.name}"),
+            ask(peer.node, "guests_arrival_check", group.key),
+        )
+        return sending or (receiving and f"on {peer.name}, {receiving}")
+
+    peers = [x for x in cluster.voters if x.node != owner and target in ("", x.name)]
+    found = await asyncio.gather(
+        *(problem(x) for x in peers if is_candidate(cluster, group, x.name))
+    )
+    return "; ".join(dict.fromkeys(found)) if all(found) else ""

@@ -1,0 +1,142 @@
+"""The questions about a failover that the daemon answers by looking at its host."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from itertools import combinations, product
+from pathlib import Path
+from typing import Final
+
+from mdcluster.control.checkup import Finding, Topic, warnings
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.rules.forecast.facts import Difference
+from mdcluster.errors import MdclusterError
+from mdcluster.failover.host import nfs
+from mdcluster.failover.host.commands import PATH, Outcome
+from mdcluster.failover.host.host import array_device
+from mdcluster.failover.host.interpreters import interpreter_problems
+from mdcluster.failover.host.stack import find_stack
+from mdcluster.failover.model.mount_warnings import NESTING_RISK, are_nested
+from mdcluster.failover.model.records import MAPPER, HostSetup, Spec, Transient
+from mdcluster.failover.model.stacks import Stack
+from mdcluster.failover.model.values import NFS_UNIT
+from mdcluster.failover.parts.layer_check import layer_advice, layer_obstacles
+from mdcluster.host.programs import run_program
+
+_ROOT: Final = Path("/")
+_SYSTEMD_TIMEOUT_S: Final = 10.0
+_LVM_TIMEOUT_S: Final = 5.0
+
+
+class HostQueries:
+    """Answers the questions about this host's mounts, LUKS and LVM devices, NFS settings, and start
+    and stop programs.
+
+    The `on_` methods are remote calls, whose argument has one item on each line.
+    """
+
+    def __init__(
+        self,
+        setup: Callable[[], HostSetup],
+        candidacies: Callable[[], Sequence[Spec]],
+        transient: Callable[[str], Awaitable[Transient]],
+    ) -> None:
+        self._setup, self._candidacies, self._transient = setup, candidacies, transient
+        self._unanswered = set[str]()  # the groups that the agent has failed to examine last time
+
+    async def on_stack(self, _: NodeId, arrays: str) -> Stack:
+        names, found = arrays.splitlines(), Stack()
+        if names and not self._setup().is_embedded:
+            ignored = await self._transient(names[0])
+            found = await self._stack(names, names[0], ignored)
+            cure = "a failover takes it only while it is stopped"
+            notes = (
+                f"{MAPPER}{x} is a snapshot, and does not move; {cure}" for x in ignored.devices
+            )
+            found = found._replace(notes=(*found.notes, *notes))
+        return found._replace(has_programs=bool(self._setup().start_program))
+
+    async def difference(
+        self, spec: Spec, compare: Callable[[Stack], Difference | None]
+    ) -> Difference | None:
+        """Return how a running group's mounts, LUKS and LVM differ from its configuration, or None.
+
+        If `compare` finds a difference, the comparison is repeated without the snapshots and the
+        mounts that the services make themselves, which the agent names. If the agent cannot tell,
+        the difference is returned only if it could not tell in the previous call either.
+        """
+        if self._setup().is_embedded or not spec.managed:
+            return None
+        had_no_answer = spec.name in self._unanswered
+        self._unanswered.discard(spec.name)
+        if (found := compare(await self._stack(spec.managed, spec.name, Transient()))) is None:
+            return None
+        try:
+            ignored = await self._transient(spec.name)
+        except MdclusterError:
+            # LVM may only be slow to name a snapshot, but a lasting silence must hide nothing.
+            self._unanswered.add(spec.name)
+            return found if had_no_answer else None
+        return compare(await self._stack(spec.managed, spec.name, ignored))
+
+    async def _stack(self, arrays: Sequence[str], group: str, ignored: Transient) -> Stack:
+        """Return the LUKS devices, volume groups and mounts on `arrays`, except the `ignored` ones.
+
+        The mounts of other groups are left out too, since they may lie inside those of `group`.
+        """
+        specs = self._candidacies()
+        theirs = {x.mount_point for spec in specs if group not in spec.arrays for x in spec.mounts}
+        ignored = ignored._replace(mount_points=(*ignored.mount_points, *theirs))
+        return await asyncio.to_thread(
+            lambda: find_stack(_ROOT, {x: array_device(_ROOT, x) for x in arrays}, ignored)
+        )
+
+    async def on_nfs_check(self, _: NodeId, mount_points: str) -> list[str]:
+        return await self._nfs_warnings(mount_points.splitlines())
+
+    async def on_program_check(self, _: NodeId, _argument: str) -> list[str]:
+        setup = self._setup()
+        programs = setup.start_program, setup.stop_program
+        return await asyncio.to_thread(list, interpreter_problems(*programs))
+
+    async def layer_warnings(self, spec: Spec) -> list[str]:
+        return await layer_obstacles(_run, _ROOT, spec) + await layer_advice(_run, _ROOT, spec)
+
+    async def advice(self) -> list[Finding]:
+        found = warnings(Topic.HOST, *_nested_mounts(self._candidacies()))
+        if self._candidacies():  # The forecast reports only the start program's interpreter.
+            problems = interpreter_problems(self._setup().stop_program)
+            found += warnings(Topic.HOST, *await asyncio.to_thread(list, problems))
+        for spec in self._candidacies():  # The forecast reports the layers' obstacles.
+            texts = await layer_advice(_run, _ROOT, spec)
+            found += warnings(Topic.HOST, *(f"the failover of {spec.name}: {x}" for x in texts))
+        for spec in (one for one in self._candidacies() if NFS_UNIT in one.units):
+            texts = await self._nfs_warnings([x.mount_point for x in spec.volumes if x.mount_point])
+            found += warnings(Topic.HOST, *(f"the failover of {spec.name}: {x}" for x in texts))
+        return found
+
+    async def _nfs_warnings(self, mount_points: Sequence[str]) -> list[str]:
+        if not self._setup().runs_units:
+            return []
+        return await asyncio.to_thread(nfs.lock_warnings, _ROOT, _unit_property, mount_points)
+
+
+def _nested_mounts(specs: Sequence[Spec]) -> Iterator[str]:
+    """Yield a warning for each pair of groups of which one has a mount point inside the other's."""
+    for first, second in combinations(specs, 2):
+        points = ([x.mount_point for x in one.volumes if x.mount_point] for one in (first, second))
+        if pair := next((pair for pair in product(*points) if are_nested(*pair)), None):
+            yield (
+                f"the failovers of {first.name} and {second.name} have the nested mount points "
+                f"{pair[0]} and {pair[1]}; if both run on one host, {NESTING_RISK}; "
+                "give them separate --candidates"
+            )
+
+
+async def _run(*command: str) -> Outcome:
+    done = await asyncio.to_thread(run_program, command, _LVM_TIMEOUT_S, env={"PATH": PATH})
+    return Outcome(done.returncode, done.stdout)
+
+
+def _unit_property(unit: str, names: str) -> str:
+    command = "systemctl", "show", "--value", f"--property={names}", unit
+    return run_program(command, _SYSTEMD_TIMEOUT_S).stdout

@@ -1,0 +1,1 @@
+"""Direct I/O to members: buffers, queues, threads and counters."""

@@ -1,1 +1,0 @@
-"""The parts of `KernelDriver`. They run on the event loop, and own the state of their jobs."""

@@ -1,0 +1,112 @@
+"""The threads and deadlines of an array's blocking calls.
+
+The calls of one lane run one at a time. Sync steps, error gates and suspended ranges have their own
+lanes, because they can wait for writes that only a later call unblocks.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from mdcluster.core.model.ids import ARRAYS_MAX
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, poll_delays_s
+from mdcluster.scheduling.tasks import start_job
+from mdcluster.scheduling.workers import Workers
+
+log = logging.getLogger("mdcluster.md.kernel.driver.driver")
+T = TypeVar("T")
+
+THREADS_PER_ARRAY: Final = 8
+"""The worker threads allowed per array. Sync steps, suspended ranges, error gates and member checks
+each need a thread. A hanging disk can block them all, and a further call must still find one."""
+POLL_S: Final = 0.02
+
+
+class Threads:
+    """The workers, deadlines and background tasks that all arrays share."""
+
+    def __init__(self, deadline_ms: int, suspend_deadline_ms: int) -> None:
+        self.deadline_ms, self.suspend_deadline_ms = deadline_ms, suspend_deadline_ms
+        self.workers = Workers(THREADS_PER_ARRAY * ARRAYS_MAX)
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def run_in_background(self, work: Coroutine[None, None, None]) -> None:
+        task = start_job("late call to md", work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+
+@dataclass
+class Lane:
+    threads: Threads
+    key: str
+
+    async def run(
+        self,
+        call: Callable[[], T],
+        extend: Callable[[], bool] = lambda: False,
+        deadline_ms: int = 0,
+    ) -> T:
+        deadline_ms = deadline_ms or self.threads.deadline_ms
+        return await self.threads.workers.run(self.key, deadline_ms, call, extend)
+
+    @property
+    def is_overdue(self) -> bool:
+        return self.threads.workers.is_overdue(self.key)
+
+    async def wait_for_timed_out_call(self) -> bool:
+        """Wait a little longer for a call that has timed out. Return whether it has ended."""
+        end_s = time.monotonic() + self.threads.suspend_deadline_ms / 1000
+        delays_s = poll_delays_s(POLL_S)
+        while self.is_overdue:
+            if time.monotonic() >= end_s:
+                return False
+            await asyncio.sleep(next(delays_s))
+        return True
+
+
+@dataclass
+class Calls:
+    _array: KernelArray
+    threads: Threads
+    _stop_awaits_copy: Callable[[], bool]
+
+    def lane(self, purpose: str = "") -> Lane:
+        """Return the array's main lane, or the one for `purpose`, which timeouts then name."""
+        return Lane(self.threads, f"{purpose} {self._array.md.dir.name}".lstrip())
+
+    async def run(self, call: Callable[[], T], deadline_ms: int = 0) -> T:
+        # A copy in user space bypasses the error gates, so they do not show its slow requests.
+        return await self.lane().run(call, self.while_md_waits(self._stop_awaits_copy), deadline_ms)
+
+    async def run_to_end(self, call: Callable[[], T]) -> T:
+        """Run a call whose outcome the driver must record, and give up only once md has hung."""
+        lane, end_s = self.lane(), time.monotonic() + DISK_TIMEOUT_S
+
+        def keep_waiting() -> bool:
+            return time.monotonic() < end_s or self._array.table.io_waits_at_gate
+
+        while not await lane.wait_for_timed_out_call() and keep_waiting():
+            continue
+        return await lane.run(call, keep_waiting)
+
+    def while_md_waits(self, or_while: Callable[[], bool] = lambda: False) -> Callable[[], bool]:
+        """Return a predicate that extends a deadline while md waits for a disk. A dying disk can
+        delay md for minutes on all hosts, and each that reported md as hung would be fenced."""
+        table, end_s = self._array.table, time.monotonic() + DISK_TIMEOUT_S
+        return lambda: (
+            table.io_waits_at_gate
+            or (time.monotonic() < end_s and (table.waits_for_devices or or_while()))
+        )
+
+    def while_range_move_waits(self) -> Callable[[], bool]:
+        """Like `while_md_waits`, but also extend while a failed write blocks a range move. A
+        timeout makes the writer ask the next node to move, and two blocked nodes deadlock."""
+        writes, table = self._array.blocked_writes, self._array.table
+        return self.while_md_waits(
+            lambda: writes.md_awaits_failed_writes and bool(table.pending_failure())
+        )

@@ -1,0 +1,1 @@
+"""Trials of this host's kernel, for `mdclusterd --self-test` and for the forecast."""

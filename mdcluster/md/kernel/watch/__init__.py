@@ -1,0 +1,1 @@
+"""Watching running kernel arrays for failed members, failed flushes and broken devices."""

@@ -1,1 +1,0 @@
-"""The parts of `MemberDisks`, one for each job. They share a `DiskAccess`."""

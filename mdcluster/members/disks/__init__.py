@@ -1,0 +1,1 @@
+"""`MemberDisks` and its parts, one for each job. They share a `DiskAccess`."""

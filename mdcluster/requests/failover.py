@@ -1,0 +1,234 @@
+"""The change for each failover verb."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final, TypeVar
+
+from mdcluster.control.verbs import ArrayModeArgs, FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import (
+    ClearFailures,
+    FailoverChange,
+    MoveFailover,
+    SetDrained,
+    SetFailover,
+    SetFailoverMode,
+)
+from mdcluster.core.model.cures import steps_to_raise_level
+from mdcluster.core.model.failover import FailoverConfig, Mode, Services, Volume
+from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.rules.failover.groups import group_of, settings_refusal
+from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
+from mdcluster.failover.model import values
+from mdcluster.failover.model.guests import guest_names
+from mdcluster.failover.model.stacks import AUTO, Stack, with_stack
+from mdcluster.requests.names import find_array, find_nodes
+from mdcluster.status.views import array_states, connected_nodes, node_names
+
+MODE_BY_VERB: Final = {
+    Verb.FAILOVER_SUSPEND: Mode.SUSPENDED,
+    Verb.FAILOVER_RESUME: Mode.AUTOMATIC,
+    Verb.FAILOVER_STOP: Mode.STOPPED,
+    Verb.FAILOVER_REMOVE: Mode.REMOVED,
+}
+FAILOVER_VERBS: Final = (Verb.FAILOVER, Verb.FAILOVER_MOVE, *MODE_BY_VERB, Verb.DRAIN, Verb.UNDRAIN)
+AnyFailoverArgs = FailoverArgs | FailoverMoveArgs | ArrayModeArgs | NodeArgs
+_T = TypeVar("_T")
+
+
+def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> FailoverChange:
+    if isinstance(args, FailoverArgs):
+        return SetFailover(new_config(args, view))
+    _require_level(view)
+    if isinstance(args, NodeArgs):
+        is_drain = verb is Verb.DRAIN
+        return SetDrained(node_name(args.node, view), is_drain, is_drain and _is_cold(args, view))
+    state = find_array(array_states(view), args.array)
+    if isinstance(args, ArrayModeArgs):
+        return SetFailoverMode(state.uuid, MODE_BY_VERB[verb])
+    voter = view.cluster.voter_named(name := node_name(args.node, view))
+    if voter and voter.node not in connected_nodes(view):
+        cause = f"cannot move {state.name} to {name}, which is not connected"
+        raise RequestError(Reason(Code.PREPARE_FAILED, cause, "see mdcadm --cluster"))
+    return MoveFailover(state.uuid, name, _is_cold(args, view))
+
+
+def _is_cold(args: NodeArgs | FailoverMoveArgs, view: NodeView) -> bool:
+    """Return whether the command has `--cold`, and the cluster's feature level can store that.
+
+    A cluster at a lower level has no guests, so the flag would make no difference.
+    """
+    return args.cold and view.cluster.supports(Feature.GUESTS)
+
+
+def clearing_change(args: NodeArgs, view: NodeView) -> ClearFailures:
+    _require_level(view, Feature.REMEMBERED_FAILURES, "--clear-failures")
+    return ClearFailures(node_name(args.node, view))
+
+
+def node_name(text: str, view: NodeView) -> str:
+    names = node_names(view)
+    return text if view.cluster.voter_named(text) else names[find_nodes(names, text)[0]]
+
+
+def _present_config(args: FailoverArgs, view: NodeView) -> FailoverConfig:
+    _require_level(view)
+    array = find_array(array_states(view), args.array).uuid
+    group = group_of(view.cluster, array)
+    return group.config if group else FailoverConfig(Services((Volume(array),)))
+
+
+def names_a_mount(args: FailoverArgs) -> bool:
+    return bool(args.mount) or any(":/" in word for word in args.with_arrays or ())
+
+
+def arrays_to_search(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
+    """Return the arrays to search for open layers and mounts.
+
+    These are all the arrays that the group will have after the command, if the command has
+    `--mount=auto`, or names a mount point or a guest. Otherwise the list is empty.
+    """
+    return future_arrays(args, view) if names_a_mount(args) or args.guests else []
+
+
+def future_arrays(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
+    old, states = _present_config(args, view).services.volumes, array_states(view)
+    return [find_array(states, volume.array) for volume in _volumes(args, old, states)]
+
+
+def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -> FailoverConfig:
+    """Return the group's present settings, changed by the options in `args`.
+
+    `found` has the layers and mounts that are on the arrays now. Raise `RequestError` if the result
+    is invalid.
+    """
+    found = at_level(found or Stack(), view)
+    try:
+        return _config(args, view, found)
+    except RequestError as error:
+        # The mounts that the command has found by itself are no reason to refuse it.
+        if args.mount == AUTO or found == found.without_plain_mounts():
+            raise
+        try:
+            return _config(args, view, found.without_plain_mounts())
+        except RequestError:
+            raise error from None
+
+
+def at_level(found: Stack, view: NodeView) -> Stack:
+    """Return `found` without the mounts that the cluster's feature level cannot store, and with a
+    problem for each of those."""
+    if view.cluster.supports(Feature.WHOLE_STACKS):
+        return found
+    need = f"needs feature level {Feature.WHOLE_STACKS.level}; see mdcadm --cluster"
+    points = [one.mount_point for one in found.array_parts] + [x.mount_point for x in found.binds]
+    problems = (*found.problems, *(f"the mount on {point} {need}" for point in points))
+    return found._replace(array_parts=(), binds=(), problems=problems)
+
+
+def _config(args: FailoverArgs, view: NodeView, found: Stack) -> FailoverConfig:
+    old, states = _present_config(args, view), array_states(view)
+    addresses = old.services.addresses if args.address is None else values.addresses(args.address)
+    interface = values.interface(
+        _given(args.interface, old.services.interface if addresses else "")
+    )
+    if interface and not addresses:
+        raise RequestError("--interface needs --address")
+    units = tuple(dict.fromkeys(map(values.unit, _given(args.units, old.services.units))))
+    if addresses[1:] or any(unit.endswith(values.TRIGGER_SUFFIXES) for unit in units):
+        subject = "a second address" if addresses[1:] else "a timer, socket or path unit"
+        _require_level(view, Feature.WHOLE_STACKS, subject)
+    # A node may have been removed since. An empty list of candidates would admit every voter.
+    candidates = tuple(filter(view.cluster.voter_named, old.nodes)) or old.nodes
+    preferred = tuple(filter(view.cluster.voter_named, old.preferred))
+    guests = guest_names(_given(args.guests, old.services.guests))
+    if guests:
+        _require_level(view, Feature.GUESTS, "--guest")
+    volumes = _volumes(args, old.services.volumes, states)
+    services = Services(
+        volumes,
+        "".join(addresses[:1]),
+        interface,
+        units,
+        more_addresses=addresses[1:],
+        guests=guests,
+    )
+    names = {volume.array: find_array(states, volume.array).name for volume in volumes}
+    named = args._replace(array=find_array(states, args.array).uuid)
+    if _takes_stack_for_guests(args, old.services, found):
+        named = named._replace(mount=AUTO)
+    config = FailoverConfig(
+        with_stack(services, old.services, named, found, names),
+        _node_names(_given(args.candidates, candidates), view),
+        _node_names(_given(args.prefer, preferred), view),
+        _given(args.reboot, old.reboots),
+    )
+    # The writer checks this too, but only after the candidates have been asked.
+    if refusal := settings_refusal(view.cluster, config, {one.uuid: one for one in states}):
+        raise RequestError(refusal)
+    return config
+
+
+def _takes_stack_for_guests(args: FailoverArgs, old: Services, found: Stack) -> bool:
+    """Return whether a command with `--guest` implies `--mount=auto`.
+
+    It does if layers or mounts are open on the arrays, the group records none, and the command has
+    no `--mount`. A guest's volume group has no mount point that the command could name.
+    """
+    is_open = bool(found.layers or found.direct or found.array_parts)
+    return bool(args.guests) and args.mount is None and is_open and not (old.layers or old.mounts)
+
+
+def _require_level(
+    view: NodeView, feature: Feature = Feature.FAILOVER, subject: str = "failover"
+) -> None:
+    if not view.cluster.supports(feature):
+        cause = f"{subject} needs feature level {feature.level}"
+        steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
+        raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, steps or "see mdcadm --cluster"))
+
+
+def _given(new: _T | None, old: _T) -> _T:
+    return old if new is None else new
+
+
+def _node_names(words: Iterable[str], view: NodeView) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(node_name(word, view) for word in words))
+
+
+def _volumes(
+    args: FailoverArgs, old: tuple[Volume, ...], states: Sequence[ArrayState]
+) -> tuple[Volume, ...]:
+    known, array = {volume.array: volume for volume in old}, find_array(states, args.array).uuid
+    mount = "" if args.mount == AUTO else args.mount
+    known[array] = _with_mount(known[array], mount, args.mount_options)
+    volumes = list(known.values())
+    if args.with_arrays is not None:
+        if array != old[0].array:
+            first = find_array(states, old[0].array).name
+            raise RequestError(f"this array moves with {first}; give --with-array for {first}")
+        del volumes[1:]
+        for word in args.with_arrays:
+            name, slash, path = word.partition(":/")  # A name or a UUID may contain colons too.
+            if "," in name:
+                raise RequestError("--with-array takes one array; repeat it for each")
+            other = find_array(states, name).uuid
+            volumes.append(
+                _with_mount(known.get(other, Volume(other)), f"/{path}" if slash else None, None)
+            )
+    paths = [volume.mount_point for volume in volumes if volume.mount_point]
+    # The agent mounts by depth, so any order of the mounts that `--mount=auto` has found works.
+    for at, path in enumerate(paths if tuple(volumes) != old else ()):
+        if hidden := [earlier for earlier in paths[:at] if earlier.startswith(f"{path}/")]:
+            raise RequestError(f"mounting {path} would hide {hidden[0]}; name its array first")
+    return tuple(volumes)
+
+
+def _with_mount(volume: Volume, path: str | None, options: str | None) -> Volume:
+    path = values.mount_point(_given(path, volume.mount_point))
+    options = values.mount_options(_given(options, volume.mount_options if path else ""))
+    if options and not path:
+        raise RequestError("--mount-options needs --mount=DIRECTORY")
+    return replace(volume, mount_point=path, mount_options=options)

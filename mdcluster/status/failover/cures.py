@@ -1,0 +1,60 @@
+"""Rewrites advice to start, stop or release an array, if that array belongs to a failover.
+
+Such an array refuses these commands, so the advice needs the failover's commands. The rules that
+give the advice see only an array's state, so their cures are adapted when a reply is built.
+"""
+
+from typing import Final
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.core.model.cures import Cure, Hint, cures_of
+from mdcluster.core.model.failover import Group
+from mdcluster.core.model.message_parts import parts_of
+from mdcluster.core.model.reasons import Reason
+from mdcluster.core.view import NodeView
+from mdcluster.status.failover.groups import array_names, is_managed
+
+_STARTS: Final = frozenset({"--activate", "--assemble"})
+_STOPS: Final = frozenset({"--stop", "--deactivate"})
+_ENDINGS: Final = frozenset({"--forget", "--release", "--shared"})
+
+
+def adapt_refusal(text: str, view: NodeView) -> str:
+    if not (isinstance(text, Reason) and text.cures and view.cluster.failovers):
+        return text
+    cause, hint = (_adapt_text(one, text.cures, view) for one in (text.given_cause, text.hint))
+    return Reason(text.code, cause, hint, tuple(_adapt(cure, view) for cure in text.cures))
+
+
+def adapt_wait(wait: WaitInfo, view: NodeView) -> WaitInfo:
+    if not (view.cluster.failovers and (old := wait.cures or cures_of(wait.ends))):
+        return wait
+    cures = tuple(_adapt(cure, view) for cure in old)
+    return wait._replace(ends=_adapt_text(wait.ends, old, view), cures=cures)
+
+
+def _adapt_text(text: str, cures: tuple[Cure, ...], view: NodeView) -> Hint:
+    return Hint(*(_adapt(x, view) if isinstance(x, Cure) else x for x in parts_of(text, cures)))
+
+
+def _adapt(cure: Cure, view: NodeView) -> Cure:
+    words, names = {word for command in cure.commands for word in command}, array_names(view)
+    if words.isdisjoint({"--failover-stop", "--failover-remove"}):  # It is not adapted yet.
+        for group in view.cluster.failovers:
+            for array in group.arrays:
+                if words & {array, name := names.get(array, array)}:
+                    return _for_group(cure, words, group, name)
+    return cure
+
+
+def _for_group(cure: Cure, words: set[str], group: Group, name: str) -> Cure:
+    if words & _ENDINGS:
+        return cure._replace(commands=(("mdcadm", "--failover-remove", name), *cure.commands))
+    if not (is_managed(group) and words & (_STARTS | _STOPS)):
+        return cure
+    resume = "mdcadm", "--failover-resume", name
+    if words.isdisjoint({*_STOPS, "--force", "--run"}):
+        commands = (resume if _STARTS.intersection(one) else one for one in cure.commands)
+        return cure._replace(commands=tuple(commands))
+    last = (resume,) if words & _STARTS else ()
+    return cure._replace(commands=(("mdcadm", "--failover-stop", name), *cure.commands, *last))

@@ -1,0 +1,240 @@
+"""The reply data, the waits and the changes of failover groups."""
+
+from collections.abc import Iterator, Mapping
+
+from mdcluster.control.arrays import WaitInfo
+from mdcluster.control.failover import (
+    BindInfo,
+    FailoverInfo,
+    LayerInfo,
+    MappedInfo,
+    PartitionInfo,
+    ServiceFailure,
+    VolumeInfo,
+    failure_count,
+    is_outage,
+    settings_of,
+    state_text,
+    summary,
+)
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cures import Hint, mdcadm
+from mdcluster.core.model.failover import Group, Mode, Phase, Stage
+from mdcluster.core.model.ids import ArrayId, NodeId
+from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.view import NodeView
+from mdcluster.status import remembered
+from mdcluster.status.failover.guests import (
+    guest_differences,
+    guest_infos,
+    guest_waits,
+    migration_wait,
+)
+
+ArrayNames = Mapping[ArrayId, str]
+
+
+def array_names(view: NodeView) -> ArrayNames:
+    return {e.state.uuid: e.state.name for e in view.entries if isinstance(e.state, ArrayState)}
+
+
+def is_managed(group: Group | None) -> bool:
+    """Return whether the group has an owner or is in automatic mode. The writer then refuses a
+    manual start or stop of the group's arrays."""
+    return group is not None and (group.ownership is not None or group.mode is Mode.AUTOMATIC)
+
+
+def infos(view: NodeView) -> tuple[FailoverInfo, ...]:
+    names = array_names(view) if view.cluster.failovers else {}
+    return tuple(describe(group, view.cluster, names) for group in view.cluster.failovers)
+
+
+def info_of(view: NodeView, array: str) -> FailoverInfo | None:
+    group = group_of(view.cluster, array)
+    return describe(group, view.cluster, array_names(view)) if group else None
+
+
+def _voter_name(cluster: ClusterState, node: NodeId) -> str:
+    voter = cluster.voter(node)
+    return voter.name if voter else node
+
+
+def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> FailoverInfo:
+    config, services, ownership = group.config, group.config.services, group.ownership
+    state, owner = "waiting" if group.mode is Mode.AUTOMATIC else "stopped", ""
+    if ownership:
+        state = (Stage.STOPPING if ownership.stage is Stage.RELEASING else ownership.stage).value
+        owner = _voter_name(cluster, ownership.owner.node)
+    return FailoverInfo(
+        name=names.get(group.key, group.key),
+        volumes=tuple(
+            VolumeInfo(names.get(one.array, one.array), one.mount_point, one.mount_options)
+            for one in services.volumes
+        ),
+        mode=group.mode.value,
+        state=state,
+        owner=owner,
+        epoch=ownership.epoch if ownership else 0,
+        cause=group.cause.value,
+        former_owner=group.former_owner,
+        target=group.target,
+        problem=group.problem,
+        failures=tuple(ServiceFailure(one.node, one.detail) for one in group.failures),
+        address=services.address,
+        interface=services.interface,
+        units=services.units,
+        candidates=config.nodes,
+        preferred=config.preferred,
+        reboots=config.reboots,
+        layers=tuple(LayerInfo(one.kind.value, one.name) for one in services.layers),
+        mapped=tuple(MappedInfo(x.name, x.mount_point, x.mount_options) for x in services.mapped),
+        step=group.step,
+        has_fault=group.has_fault,
+        failed_move=group.failed_move,
+        earlier_failures=group.earlier_failures,
+        failed_starts=remembered.failed_starts(group),
+        partitions=tuple(
+            PartitionInfo(names.get(x.array, x.array), x.partition, x.mount_point, x.mount_options)
+            for x in services.array_parts
+        ),
+        binds=tuple(BindInfo(x.source, x.mount_point, x.mount_options) for x in services.binds),
+        more_addresses=services.more_addresses,
+        is_changing=group.former_services is not None,
+        failed_change=group.failed_change,
+        guests=guest_infos(group),
+        migration=group.migration.phase.value if group.migration else "",
+        peer=_voter_name(cluster, group.migration.peer.node) if group.migration else "",
+    )
+
+
+def waits(view: NodeView, array: ArrayId | None) -> Iterator[WaitInfo]:
+    """Yield the entries in which `--why` explains what holds up the failover of `array`.
+
+    Without an array, yield those of all failovers, and one for each drained node, since no services
+    can move to it.
+    """
+    drained = tuple(filter(view.cluster.voter_named, view.cluster.drained))
+    for info in filter(None, (info_of(view, array),) if array else infos(view)):
+        if wait := wait_of(info, drained):
+            yield wait
+        yield from guest_waits(info)
+    for node in () if array else drained:
+        undrain = mdcadm("--undrain", node)
+        text, ends = "it is drained, so no services move to it", Hint("you run ", undrain)
+        yield WaitInfo(node, text, 0, WaitCause.MAINTENANCE.value, (), ends)
+
+
+def wait_of(
+    info: FailoverInfo, drained: tuple[str, ...], subject: str = "its failover"
+) -> WaitInfo | None:
+    text, resume = f"{subject} is {state_text(info)}", mdcadm("--failover-resume", info.name)
+    runs_normally = (info.state, info.mode) == (Stage.RUNNING, Mode.AUTOMATIC)
+    ends: str
+    if info.mode == Mode.FAILED:
+        failures = dict.fromkeys(f"on {one.node}: {one.detail}" for one in info.failures)
+        text = f"{subject} has given up after {failure_count(info)} failures: "
+        text += "; ".join(failures)
+        cause, ends = WaitCause.FAILOVER, Hint("you fix that, and run ", resume)
+    elif info.migration and runs_normally and not info.has_fault:
+        return migration_wait(info, f"{subject} is {summary(info)}")
+    elif info.problem:
+        cause = WaitCause.MOVING if runs_normally and not info.has_fault else WaitCause.FAILOVER
+        text, ends = f"{text}: {info.problem}", _end_of_problem(info, drained)
+    elif is_outage(info):
+        cause, text, ends = WaitCause.FAILOVER, f"{subject} is {summary(info)}", _next_step(info)
+    elif info.mode == Mode.SUSPENDED or info.state == "stopped":
+        cause, ends = WaitCause.MAINTENANCE, Hint("you run ", resume)
+    elif runs_normally:
+        return None
+    else:
+        cause, text, ends = WaitCause.MOVING, f"{subject} is {summary(info)}", _next_step(info)
+    return WaitInfo(info.name, text, 0, cause.value, (), ends)
+
+
+def _next_step(info: FailoverInfo) -> str:
+    resume = mdcadm("--failover-resume", info.name)
+    if info.owner:
+        return f"{info.owner} has finished, or is fenced"
+    if info.mode == Mode.SUSPENDED:
+        return Hint("you run ", resume)
+    if info.failures:
+        return Hint("the writer's next try succeeds, or you fix that and run ", resume)
+    return "a candidate has activated its arrays"
+
+
+def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
+    if info.state == Stage.STOPPING:
+        return f"you end whatever still uses it on {info.owner}, or reboot that host"
+    if info.mode == Mode.SUSPENDED:
+        return Hint("you run ", mdcadm("--failover-resume", info.name))
+    if info.has_fault:
+        return f"that is fixed on {info.owner}, or another candidate can serve it"
+    may_stay = info.owner not in drained and info.owner in (info.candidates or (info.owner,))
+    if info.owner and may_stay:
+        return "that is fixed"
+    if info.owner and info.failed_move:
+        return Hint("you fix that, and run ", mdcadm("--failover-resume", info.name))
+    who = " or ".join(node for node in info.candidates if node not in (info.owner, *drained))
+    taken = f"{who or 'a candidate'} can take it"
+    if usable := [node for node in drained if node in (info.candidates or drained)]:
+        node = usable[0]  # The services would start there at once, unless it is their owner.
+        when = "you cancel the drain" if node == info.owner else f"you have finished work on {node}"
+        return Hint(taken, f", or {when} and run ", mdcadm("--undrain", node))
+    return f"{taken}; the writer keeps trying"
+
+
+def group_differences(
+    before: ClusterState, after: ClusterState, names: ArrayNames
+) -> Iterator[tuple[Group, str]]:
+    """Yield each group that was set up or removed, or whose settings or reported status have
+    changed, with a description of the change."""
+    old, new = ({group.key: group for group in one.failovers} for one in (before, after))
+    for key, group in (old | new).items():
+        if key not in new:
+            yield group, "removed"
+        elif group != old.get(key):
+            was = describe(old[key], before, names) if key in old else None
+            if text := "; ".join(_differences(was, describe(group, after, names))):
+                yield group, text
+
+
+def _whereabouts(info: FailoverInfo) -> object:
+    is_split = info.migration == Phase.SPLIT
+    return (
+        info.state,
+        info.epoch,
+        info.target,
+        info.peer,
+        is_split,
+        bool(info.peer and info.failed_move),
+    )
+
+
+def _differences(was: FailoverInfo | None, now: FailoverInfo) -> Iterator[str]:
+    if was is None:
+        yield "set up"
+    else:
+        if was.mode != now.mode:
+            yield f"mode: {was.mode} -> {now.mode}"
+        if _whereabouts(was) != _whereabouts(now):
+            yield summary(now)
+        elif now.step not in ("", was.step):
+            yield now.step
+        if now.problem not in ("", was.problem):
+            yield now.problem
+        if now.failed_change not in ("", was.failed_change):
+            yield f"the change was undone: {now.failed_change}"
+        elif was.is_changing and not now.is_changing and now.state == Stage.RUNNING:
+            yield "the change is complete"
+        if was.failures and not now.failures:
+            yield "earlier failures no longer count"
+        if was.failed_move and not now.failed_move and was.state == now.state:
+            yield "the failed move no longer counts"
+        yield from remembered.start_differences(was.failed_starts, now.failed_starts)
+        yield from guest_differences(was, now)
+    old = settings_of(was) if was else {}
+    for label, text in settings_of(now).items():
+        if text != old.get(label, ""):
+            yield f"{label.lower()}: {text or 'none'}"

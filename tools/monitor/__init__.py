@@ -1,0 +1,1 @@
+"""`mdcadm --monitor`: the alerts, and their delivery. Start with `command.py`."""

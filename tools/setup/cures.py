@@ -1,0 +1,110 @@
+"""The cures in a plan: steps that change disks or host-wide settings, and so need consent."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from mdcluster.config.short_timings import has_short_timings
+from mdcluster.control.json_records import from_json
+from mdcluster.control.provision import ConfigFile, Op
+from mdcluster.control.remedies import MULTIPATH_TIMEOUT_S, TRANSPORT_TIMEOUT_S, Offers, Remedy
+from mdcluster.tools.setup import files, steps
+from mdcluster.tools.setup.hosts import HostSession, run_on_all
+from mdcluster.tools.setup.request import TomlTable
+from mdcluster.tools.setup.steps import SetupPlan, SetupStep
+
+_TEXTS = {
+    Remedy.CACHE: "switch off the volatile write caches, so that a power cut corrupts no file "
+    "system; writes may become slower",
+    Remedy.TRANSPORT: f"fail I/O to a lost target after {TRANSPORT_TIMEOUT_S} s, so that the "
+    "mirror takes over, and let NVMe reconnect for ever; this also applies to the target's other "
+    "disks, even a root disk",
+    Remedy.PATH_TIMEOUT: f"set multipath's fast_io_fail_tmo to {MULTIPATH_TIMEOUT_S} s, so that "
+    "the mirror takes over from a dead box; this applies to all maps of the host",
+    Remedy.QUEUEING: "set no_path_retry to fail for the listed multipath maps, so that the mirror "
+    "takes over from a dead box; multipathd rereads all its files",
+    Remedy.GATE_TIMEOUT: "set dm_multipath.queue_if_no_path_timeout_secs to 0, so that error gates "
+    "hold I/O without a daemon; this applies to all maps of the host",
+    Remedy.PANIC: "set kernel.panic_on_warn to 0, so that an error gate's harmless warning does "
+    "not crash the host",
+    Remedy.COMMAND_TIMEOUT: "lower the disks' command timeout to device_timeout_ms, as the short "
+    "timings require; a command that the storage answers more slowly is aborted",
+}
+
+
+class _Cure(NamedTuple):
+    step: SetupStep
+    places: list[str]
+    is_required: bool = False  # Without it, the short timings would confirm a fence too early.
+
+
+def offers_of(host: HostSession, settings: str, wwids: Sequence[str] = ()) -> Offers:
+    return from_json(Offers, host.call(Op.OFFERS, settings=settings, wwids=wwids), host.name)
+
+
+def add_cures(
+    plan: SetupPlan, settings: Mapping[HostSession, str], wwids: Sequence[str] = ()
+) -> None:
+    """Add the cures for the hosts' members and the disks `wwids`, given the planned settings."""
+    answers = run_on_all(list(settings), lambda host: offers_of(host, settings[host], wwids))
+    found = dict(zip(settings, answers, strict=True))
+    rows = plan.sections.setdefault("Cures", [])
+    timeout_ms = max(one.command_timeout_ms for one in answers)
+    for step, places, is_required in (*_host_cures(found), *_settings_cures(settings, timeout_ms)):
+        plan.cures.append(step)
+        if is_required:
+            plan.required_cures.append(step)
+        rows += [step.text, *(f"- {place}" for place in places)]
+    advice = defaultdict(list)
+    for host, offers in found.items():
+        for text in offers.advice:
+            advice[text].append(host.name)
+    warnings = plan.sections.setdefault("Warnings", [])
+    warnings += (f"{', '.join(names)}: {text}" for text, names in advice.items())
+
+
+def _host_cures(found: Mapping[HostSession, Offers]) -> Iterator[_Cure]:
+    def accept(remedy: Remedy, host: HostSession) -> None:
+        if shown := [one.file for one in found[host].offers if one.remedy is remedy]:
+            host.call(Op.ACCEPT, wwids=found[host].wwids, files=shown)
+
+    for remedy in Remedy:
+        places = [
+            ": ".join(filter(None, (host.name, one.member, one.file)))
+            for host, offers in found.items()
+            for one in offers.offers
+            if one.remedy is remedy
+        ]
+        if places:
+            run = partial(run_on_all, list(found), partial(accept, remedy))
+            yield _Cure(SetupStep(_TEXTS[remedy], run), places, remedy is Remedy.COMMAND_TIMEOUT)
+
+
+def _settings_cures(texts: Mapping[HostSession, str], timeout_ms: int) -> Iterator[_Cure]:
+    settings = {host: files.parse_planned_settings(text) for host, text in texts.items()}
+    if hosts := [x for x, one in settings.items() if one.timing.device_timeout_ms < timeout_ms]:
+        text = (
+            f"raise [timing] device_timeout_ms to the disks' command timeout, {timeout_ms}, so "
+            "that no fenced host's write lands late; fencing can take that long"
+        )
+        cure = _settings_cure(text, hosts, {"timing": {"device_timeout_ms": timeout_ms}})
+        yield cure._replace(is_required=any(has_short_timings(settings[x].timing) for x in hosts))
+    drivers = {host: one.driver for host, one in settings.items()}
+    if hosts := [x for x, one in drivers.items() if one.kind == "kernel" and not one.error_gate]:
+        text = (
+            "turn [driver] error_gate on, so that a failing path loses no write; you must then "
+            "restart mdclusterd, on one host at a time"
+        )
+        yield _settings_cure(text, hosts, {"driver": {"error_gate": True}})
+
+
+def _settings_cure(text: str, hosts: Sequence[HostSession], changes: TomlTable) -> _Cure:
+    def run() -> None:
+        for host in hosts:
+            changed = files.with_settings(host.config_texts[ConfigFile.SETTINGS], changes)
+            files.parse_planned_settings(changed)  # Write no file that the daemon would refuse.
+            steps.write_settings(host, changed)
+        steps.reload_all(hosts)
+
+    return _Cure(SetupStep(text, run), [f"{host.name}: /etc/mdcluster.toml" for host in hosts])

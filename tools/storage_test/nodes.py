@@ -1,0 +1,46 @@
+"""The nodes of a storage test, and how they are asked."""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from mdcluster.control.json_records import from_json
+from mdcluster.control.storage_test import Op, Step, StorageTestError
+from mdcluster.errors import MdclusterError
+from mdcluster.scheduling.threads import start_future
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Nodes:
+    run: str
+    send: Callable[[str, Step], Any]
+    origin: str
+    voters: tuple[str, ...]  # by slot
+    spectators: tuple[str, ...] = ()  # They only lock the LUNs that they see.
+
+    def ask(self, node: str, op: Op, **fields: Any) -> Any:
+        try:
+            return self.send(node, Step(self.run, op, **fields))
+        except MdclusterError as error:
+            raise StorageTestError(f"{node}: {error}") from None
+
+    def get(self, kind: type[T], node: str, op: Op, **fields: Any) -> T:
+        return from_json(kind, self.ask(node, op, **fields), f"{node}'s answer", strict=False)
+
+    def each(self, call: Callable[[str], T], names: Iterable[str] | None = None) -> dict[str, T]:
+        """Call for all voters, or `names`, at once. Raise the first error when all have ended."""
+        futures = {x: start_future(call, x) for x in (self.voters if names is None else names)}
+        for future in futures.values():
+            future.exception()
+        return {name: future.result() for name, future in futures.items()}
+
+    def ask_all(self, op: Op, **fields: Any) -> dict[str, Any]:
+        return self.each(lambda node: self.ask(node, op, **fields))
+
+    def get_all(self, kind: type[T], op: Op, **fields: Any) -> dict[str, T]:
+        return self.each(lambda node: self.get(kind, node, op, **fields))
+
+    def after(self, slot: int) -> str:
+        return self.voters[(slot + 1) % len(self.voters)]
