@@ -52,7 +52,7 @@ UNIT_FOLDERS := md tools members metadata
 UNIT_PARTS := $(addprefix unit-,rest $(UNIT_FOLDERS))
 QUICK := -m 'not extended and not soak'
 EXTENDED := -m 'extended and not soak'
-PLANTED_SCENARIOS := $(wildcard tests/scenarios/test_planted_*.py)
+PLANTED_SCENARIOS := tests/scenarios/planted
 .PHONY: $(CHECKS) $(UNIT_PARTS) test-without-cluster soak soak-tests coverage vm-fixed uml-tools
 
 check: $(READY) ## lint, types, scenarios and some seeds (1 min)

@@ -5,7 +5,7 @@ import subprocess
 import time
 from contextlib import ExitStack, contextmanager
 
-from tests.cluster.harness import TIMEOUT_S, free_ports
+from tests.cluster.support.harness import TIMEOUT_S, free_ports
 
 
 class Etcd:

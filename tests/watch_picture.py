@@ -9,7 +9,7 @@ from pathlib import Path
 from rich.console import Console
 from rich.text import Text
 
-from tests.cluster.user_shell import UserShell
+from tests.cluster.support.user_shell import UserShell
 from tests.terminal import Terminal
 
 PICTURE = Path(__file__).parents[1] / "docs/guide/watch.svg"

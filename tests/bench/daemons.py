@@ -8,7 +8,7 @@ from shutil import which
 
 from tests.bench.figures import Figure, percentile, progress
 from tests.bench.lab import clean_environment, lab, script_path
-from tests.cluster.harness import Daemon
+from tests.cluster.support.harness import Daemon
 
 RSS_TARGET_MIB = 50
 CPU_TARGET_PERCENT = 1.0

@@ -11,7 +11,7 @@ from statistics import median
 
 from tests.bench.figures import Figure, percentile_rows, progress
 from tests.bench.lab import BenchLab, drop_page_cache, fill_random, lab, run
-from tests.cluster.harness import Daemon
+from tests.cluster.support.harness import Daemon
 from tests.nbd_client import NbdClient
 
 RESYNC_TARGET_RATIO = 0.5

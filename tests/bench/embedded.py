@@ -12,7 +12,7 @@ from statistics import median
 
 from tests.bench.figures import Figure, progress
 from tests.bench.lab import BenchLab, drop_page_cache, fill_random, lab
-from tests.cluster.harness import TIMEOUT_S
+from tests.cluster.support.harness import TIMEOUT_S
 
 IMAGE_MIB = 272
 SPAN_MIB = 256

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.verbs import ArrayArgs, CreateArgs, MemberArgs, StopArgs, Verb
-from tests.cluster import fork_server
-from tests.cluster.harness import TIMEOUT_S, Cluster, Daemon
+from tests.cluster.support import fork_server
+from tests.cluster.support.harness import TIMEOUT_S, Cluster, Daemon
 
 
 class BenchLab(Cluster):

@@ -14,9 +14,9 @@ from tests.bench import scale
 from tests.bench.figures import Figure, progress
 from tests.bench.lab import BenchLab
 from tests.blocks import scattered_blocks
-from tests.cluster.harness import Daemon, WaitTimeoutError
-from tests.cluster.two_nodes import QuorumDisk
-from tests.cluster.workload import write_now
+from tests.cluster.support.harness import Daemon, WaitTimeoutError
+from tests.cluster.support.two_nodes import QuorumDisk
+from tests.cluster.support.workload import write_now
 from tests.etcd import Etcd
 
 WRITTEN_ARRAYS = 10

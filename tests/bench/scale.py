@@ -13,7 +13,7 @@ from tests.bench.daemons import _rss_mib
 from tests.bench.figures import Figure, percentile, progress
 from tests.bench.lab import BenchLab, lab
 from tests.bench.writer import IMAGE_MIB, _committer, _wait_for_new_writer
-from tests.cluster.harness import Daemon, WaitTimeoutError
+from tests.cluster.support.harness import Daemon, WaitTimeoutError
 
 ARRAYS = (1, 64, 256, 512)
 NODES = (6, 12)

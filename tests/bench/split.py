@@ -5,7 +5,7 @@ from uuid import uuid4
 from mdcluster.control.verbs import RejoinArgs, SplitArgs, Verb
 from tests.bench.figures import percentile_rows, progress
 from tests.bench.lab import lab
-from tests.cluster.chain import WriteChain
+from tests.cluster.support.chain import WriteChain
 
 ROUNDS = 10
 TARGET_MS = 200

@@ -6,10 +6,10 @@ from mdcluster.core.timing import Timing
 from tests.bench.figures import Figure, progress
 from tests.bench.lab import BenchLab
 from tests.blocks import scattered_blocks
-from tests.cluster.fence_agent import AGENT
-from tests.cluster.images import fill_with_noise
-from tests.cluster.two_nodes import QuorumDisk
-from tests.cluster.workload import write_now
+from tests.cluster.support.fence_agent import AGENT
+from tests.cluster.support.images import fill_with_noise
+from tests.cluster.support.two_nodes import QuorumDisk
+from tests.cluster.support.workload import write_now
 from tests.etcd import Etcd
 
 ROUNDS = 3

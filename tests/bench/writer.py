@@ -15,7 +15,7 @@ from mdcluster.metadata.layout import RECORD_BYTES
 from mdcluster.metadata.superblock import SUPER_BYTES
 from tests.bench.figures import Figure, percentile, percentile_rows, progress
 from tests.bench.lab import BenchLab, lab
-from tests.cluster.harness import Daemon
+from tests.cluster.support.harness import Daemon
 
 TAKEOVER_TARGET_MS = 3000
 COMMIT_TARGET_MS = 5

@@ -5,16 +5,18 @@ import io
 import pytest
 
 from tests import timings
-from tests.cluster import delays
-from tests.cluster.admin import Admin
-from tests.cluster.arrays import forget_all_arrays
-from tests.cluster.mirror import Mirror
-from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support import delays
+from tests.cluster.support.admin import Admin
+from tests.cluster.support.arrays import forget_all_arrays
+from tests.cluster.support.mirror import Mirror
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
 from tests.walk.copies.rig import Rig
 from tests.walk.report import Report
 
 pytest.register_assert_rewrite(
-    "tests.cluster.cure_cases", "tests.cluster.mixed_releases", "tests.cluster.two_nodes"
+    "tests.cluster.support.cure_cases",
+    "tests.cluster.support.mixed_releases",
+    "tests.cluster.support.two_nodes",
 )
 
 

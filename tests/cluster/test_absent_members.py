@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.cluster.images import assert_identical, data_area
-from tests.cluster.split_admin import SPLIT, SplitAdmin
-from tests.cluster.traced import TracedCluster, sync_writes, trace_positions
+from tests.cluster.support.images import assert_identical, data_area
+from tests.cluster.support.split_admin import SPLIT, SplitAdmin
+from tests.cluster.support.traced import TracedCluster, sync_writes, trace_positions
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster

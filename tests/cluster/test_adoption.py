@@ -17,11 +17,11 @@ from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES, Nonce, encode_non
 from mdcluster.metadata import superblock as sb
 from tests import plain_images
 from tests.blocks import BLOCK_BYTES, scattered_blocks
-from tests.cluster.commands import assert_succeeded, mdcadm
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.images import assert_has_writes, assert_identical, data_area, superblock
-from tests.cluster.traced import FULL_SPEED, TracedCluster
-from tests.cluster.workload import Workload, verify_everywhere
+from tests.cluster.support.commands import assert_succeeded, mdcadm
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.images import assert_has_writes, assert_identical, data_area, superblock
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.workload import Workload, verify_everywhere
 from tests.nbd_client import NbdClient
 from tests.plain_images import PlainArray, plain_array
 

@@ -3,10 +3,10 @@
 import pytest
 
 from tests.blocks import BLOCK_BYTES, scattered_blocks
-from tests.cluster.arrays import NAMES, start_with_array, states, verify_and_stop
-from tests.cluster.disk_faults import inject_eio
-from tests.cluster.traced import FULL_SPEED, TracedCluster
-from tests.cluster.workload import Workload
+from tests.cluster.support.arrays import NAMES, start_with_array, states, verify_and_stop
+from tests.cluster.support.disk_faults import inject_eio
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.workload import Workload
 
 pytestmark = pytest.mark.cluster
 POLICY = "[policy]\nauto_re_add = true\nre_add_delay_ms = 200\n"

@@ -12,8 +12,8 @@ from mdcluster import hostfiles
 from mdcluster.metadata.scan import read_member
 from mdcluster.tools import ocf
 from mdcluster.tools.mdcadm import main
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.traced import TracedCluster
 from tests.nbd_client import NbdClient
 from tests.unit.tools import schemas
 

@@ -24,12 +24,12 @@ from mdcluster.control.arrays import ArrayDetail, ArrayList
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import ArrayArgs, MemberArgs, NoArgs, Verb
 from mdcluster.metadata import superblock as sb
-from tests.cluster import fork_server
-from tests.cluster.command_results import create, mdcadm, mdcadm_command
-from tests.cluster.harness import DAEMON, TIMEOUT_S, Cluster, Daemon, free_ports
-from tests.cluster.images import allocated_extents, data_area, superblock
-from tests.cluster.request_catcher import RequestCatcher, send_again
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support import fork_server
+from tests.cluster.support.command_results import create, mdcadm, mdcadm_command
+from tests.cluster.support.harness import DAEMON, TIMEOUT_S, Cluster, Daemon, free_ports
+from tests.cluster.support.images import allocated_extents, data_area, superblock
+from tests.cluster.support.request_catcher import RequestCatcher, send_again
+from tests.cluster.support.traced import TracedCluster
 from tests.unit.metadata.images import superblock as some_superblock
 
 pytestmark = pytest.mark.cluster

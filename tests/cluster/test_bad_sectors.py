@@ -4,10 +4,10 @@ import os
 
 import pytest
 
-from tests.cluster.commands import run
-from tests.cluster.disk_faults import make_unreadable, medium_fault_file
-from tests.cluster.images import data_area, superblock
-from tests.cluster.pattern_io import pattern_io
+from tests.cluster.support.commands import run
+from tests.cluster.support.disk_faults import make_unreadable, medium_fault_file
+from tests.cluster.support.images import data_area, superblock
+from tests.cluster.support.pattern_io import pattern_io
 
 pytestmark = pytest.mark.cluster
 

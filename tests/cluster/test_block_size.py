@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from tests.cluster.mixed_releases import CURRENT_PYTHON, MixedCluster, ReleaseDaemon
-from tests.cluster.traced import TracedDaemon
+from tests.cluster.support.mixed_releases import CURRENT_PYTHON, MixedCluster, ReleaseDaemon
+from tests.cluster.support.traced import TracedDaemon
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 

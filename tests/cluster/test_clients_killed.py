@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.arrays import ArrayDetail
-from tests.cluster import fork_server
-from tests.cluster.command_results import mdcadm, mdcadm_command
-from tests.cluster.harness import TIMEOUT_S, Daemon
-from tests.cluster.request_catcher import RequestCatcher, send_again
-from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support import fork_server
+from tests.cluster.support.command_results import mdcadm, mdcadm_command
+from tests.cluster.support.harness import TIMEOUT_S, Daemon
+from tests.cluster.support.request_catcher import RequestCatcher, send_again
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 

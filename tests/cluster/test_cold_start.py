@@ -16,9 +16,9 @@ import pytest
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import AssembleArgs, Verb
 from tests.blocks import BLOCK_BYTES, ContentError, scattered_blocks
-from tests.cluster.images import assert_has_writes, assert_identical
-from tests.cluster.traced import FULL_SPEED, TracedCluster
-from tests.cluster.workload import Workload, verify_everywhere
+from tests.cluster.support.images import assert_has_writes, assert_identical
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.workload import Workload, verify_everywhere
 
 pytestmark = pytest.mark.cluster
 

@@ -6,10 +6,10 @@ import sys
 import pytest
 
 from mdcluster.metadata.scan import read_member
-from tests.cluster.admin import Admin
-from tests.cluster.images import assert_identical
-from tests.cluster.mixed_releases import MixedCluster, ReleaseDaemon
-from tests.cluster.traced import TracedDaemon
+from tests.cluster.support.admin import Admin
+from tests.cluster.support.images import assert_identical
+from tests.cluster.support.mixed_releases import MixedCluster, ReleaseDaemon
+from tests.cluster.support.traced import TracedDaemon
 
 pytestmark = pytest.mark.cluster
 

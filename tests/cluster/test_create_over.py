@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.cluster.admin import mdcadm_runner
-from tests.cluster.images import data_area
-from tests.cluster.pattern_io import write
-from tests.cluster.traced import TracedCluster
-from tests.cluster.two_nodes import QuorumDisk
+from tests.cluster.support.admin import mdcadm_runner
+from tests.cluster.support.images import data_area
+from tests.cluster.support.pattern_io import write
+from tests.cluster.support.traced import TracedCluster
+from tests.cluster.support.two_nodes import QuorumDisk
 
 pytestmark = pytest.mark.cluster
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.cluster import cure_cases
-from tests.cluster.cure_cases import CASES, assert_healthy
-from tests.cluster.images import superblock
+from tests.cluster.support import cure_cases
+from tests.cluster.support.cure_cases import CASES, assert_healthy
+from tests.cluster.support.images import superblock
 
 pytestmark = pytest.mark.cluster
 

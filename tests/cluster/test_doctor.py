@@ -10,10 +10,10 @@ from mdcluster.control.member_io import MemberIoData
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.tools.live.latency import latencies
 from tests.blocks import BLOCK_BYTES, Block, scattered_blocks
-from tests.cluster.commands import run_mdcadm
-from tests.cluster.fence_agent import AGENT
-from tests.cluster.traced import TracedCluster
-from tests.cluster.workload import Workload, verify_everywhere, write_now
+from tests.cluster.support.commands import run_mdcadm
+from tests.cluster.support.fence_agent import AGENT
+from tests.cluster.support.traced import TracedCluster
+from tests.cluster.support.workload import Workload, verify_everywhere, write_now
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster

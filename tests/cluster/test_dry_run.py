@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from tests.cluster.admin import InProcessMdcadm
-from tests.cluster.images import superblock
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.admin import InProcessMdcadm
+from tests.cluster.support.images import superblock
+from tests.cluster.support.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
 

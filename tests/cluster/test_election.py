@@ -12,10 +12,10 @@ import pytest
 
 from mdcluster.control.verbs import NodeArgs, ReloadArgs, Verb
 from mdcluster.runtime.journal.store import FIRST_FORMAT_HEADER
-from tests.cluster import fork_server
-from tests.cluster.admin import InProcessMdcadm
-from tests.cluster.harness import DAEMON, TIMEOUT_S, Cluster, free_ports, until_readable
-from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support import fork_server
+from tests.cluster.support.admin import InProcessMdcadm
+from tests.cluster.support.harness import DAEMON, TIMEOUT_S, Cluster, free_ports, until_readable
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 

@@ -4,8 +4,8 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from mdcluster.members.discovery.device_scan import scan_device
-from tests.cluster.admin import InProcessMdcadm
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.admin import InProcessMdcadm
+from tests.cluster.support.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.user_shell import UserShell
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.user_shell import UserShell
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 

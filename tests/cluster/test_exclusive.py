@@ -5,12 +5,12 @@ import json
 import pytest
 
 from tests.blocks import BLOCK_BYTES, scattered_blocks
-from tests.cluster.arrays import noisy_images, serving
-from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
-from tests.cluster.images import assert_has_writes, assert_identical, superblock
-from tests.cluster.pattern_io import pattern_io
-from tests.cluster.traced import FULL_SPEED, VERY_SLOW, TracedCluster
-from tests.cluster.workload import Workload
+from tests.cluster.support.arrays import noisy_images, serving
+from tests.cluster.support.commands import assert_succeeded, create, mdcadm, refusal
+from tests.cluster.support.images import assert_has_writes, assert_identical, superblock
+from tests.cluster.support.pattern_io import pattern_io
+from tests.cluster.support.traced import FULL_SPEED, VERY_SLOW, TracedCluster
+from tests.cluster.support.workload import Workload
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster

@@ -13,9 +13,9 @@ import pytest
 from mdcluster.failover.model.records import Mailbox
 from mdcluster.host.processes import stat_fields
 from tests import released
-from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
-from tests.cluster.harness import Cluster
-from tests.cluster.mixed_releases import CURRENT_PYTHON, ReleaseDaemon
+from tests.cluster.support.commands import assert_succeeded, create, mdcadm, refusal
+from tests.cluster.support.harness import Cluster
+from tests.cluster.support.mixed_releases import CURRENT_PYTHON, ReleaseDaemon
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster

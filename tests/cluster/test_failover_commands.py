@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from tests.cluster.admin import Admin
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.admin import Admin
+from tests.cluster.support.traced import TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster

@@ -9,11 +9,11 @@ import pytest
 
 from mdcluster.control.status import WhyData
 from mdcluster.control.verbs import NoArgs, Verb
-from tests.cluster import fork_server
-from tests.cluster.commands import run_mdcadm
-from tests.cluster.fence_agent import AGENT
-from tests.cluster.harness import Cluster, Daemon
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support import fork_server
+from tests.cluster.support.commands import run_mdcadm
+from tests.cluster.support.fence_agent import AGENT
+from tests.cluster.support.harness import Cluster, Daemon
+from tests.cluster.support.traced import TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from tests.cluster.commands import run
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.commands import run
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.traced import TracedCluster
 from tests.unit.tools.schemas import check
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]

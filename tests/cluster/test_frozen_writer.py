@@ -12,8 +12,13 @@ import pytest
 from mdcluster.control.verbs import Verb
 from mdcluster.md.embedded.sync import PARALLEL_BATCHES
 from tests.blocks import BLOCK_BYTES, Block, scattered_blocks
-from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise, superblock
-from tests.cluster.traced import (
+from tests.cluster.support.images import (
+    assert_has_writes,
+    assert_identical,
+    fill_with_noise,
+    superblock,
+)
+from tests.cluster.support.traced import (
     FULL_SPEED,
     PACED,
     SLOW_COPY_MS,
@@ -24,7 +29,7 @@ from tests.cluster.traced import (
     late_copies,
     trace_positions,
 )
-from tests.cluster.workload import Workload, verify_everywhere, write_now
+from tests.cluster.support.workload import Workload, verify_everywhere, write_now
 
 pytestmark = pytest.mark.cluster
 

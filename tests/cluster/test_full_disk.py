@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import Verb
-from tests.cluster.pattern_io import write
-from tests.cluster.traced import TracedCluster, TracedDaemon
+from tests.cluster.support.pattern_io import write
+from tests.cluster.support.traced import TracedCluster, TracedDaemon
 
 pytestmark = pytest.mark.cluster
 

@@ -9,10 +9,15 @@ import pytest
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import CreateArgs, GrowArgs, Verb
 from tests.blocks import BLOCK_BYTES, Block, scattered_blocks
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise, superblock
-from tests.cluster.traced import TracedCluster, sync_writes, trace_positions
-from tests.cluster.workload import Workload, verify_everywhere
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.images import (
+    assert_has_writes,
+    assert_identical,
+    fill_with_noise,
+    superblock,
+)
+from tests.cluster.support.traced import TracedCluster, sync_writes, trace_positions
+from tests.cluster.support.workload import Workload, verify_everywhere
 from tests.nbd_client import NbdClient, NbdRequestError
 
 pytestmark = pytest.mark.cluster

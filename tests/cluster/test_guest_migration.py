@@ -13,8 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from mdcluster.failover.model.records import Mailbox
-from tests.cluster.commands import mdcadm, refusal
-from tests.cluster.guests import DISKS, Hypervisors, stored
+from tests.cluster.support.commands import mdcadm, refusal
+from tests.cluster.support.guests import DISKS, Hypervisors, stored
 from tests.support import mock_libvirt
 from tests.support.mock_libvirt import guest_xml
 

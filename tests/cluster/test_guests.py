@@ -10,8 +10,8 @@ import pytest
 
 from mdcluster.host.processes import stat_fields
 from mdcluster.metrics.snapshot import metric_families
-from tests.cluster.commands import create, mdcadm, refusal
-from tests.cluster.guests import DISKS, Hypervisors, stored
+from tests.cluster.support.commands import create, mdcadm, refusal
+from tests.cluster.support.guests import DISKS, Hypervisors, stored
 from tests.support.mock_libvirt import disk_xml, guest_uuid, guest_xml
 
 pytestmark = pytest.mark.cluster

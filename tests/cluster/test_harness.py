@@ -6,9 +6,9 @@ from itertools import pairwise
 
 import pytest
 
-from tests.cluster import delays, fork_server
-from tests.cluster.harness import Cluster
-from tests.cluster.ports import BLOCK_PORTS, free_ports
+from tests.cluster.support import delays, fork_server
+from tests.cluster.support.harness import Cluster
+from tests.cluster.support.ports import BLOCK_PORTS, free_ports
 
 pytestmark = pytest.mark.cluster
 
@@ -71,6 +71,6 @@ def test_delayed_daemons_pause_and_a_frozen_one_stays_frozen(tmp_path, monkeypat
 
 def test_another_process_gets_other_ports():
     ours = free_ports(BLOCK_PORTS)
-    code = f"from tests.cluster.ports import free_ports; print(*free_ports({BLOCK_PORTS}))"
+    code = f"from tests.cluster.support.ports import free_ports; print(*free_ports({BLOCK_PORTS}))"
     theirs = set(map(int, fork_server.run([sys.executable, "-c", code]).stdout.split()))
     assert theirs and theirs.isdisjoint(ours)

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from tests.cluster.pattern_io import pattern_io
+from tests.cluster.support.pattern_io import pattern_io
 
 pytestmark = pytest.mark.cluster
 

@@ -13,8 +13,8 @@ from mdcluster.control.credentials import own_credentials, safe_name, user_name
 from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import StopArgs, Verb
 from mdcluster.tools import mdcadm
-from tests.cluster.harness import Daemon
-from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.harness import Daemon
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 

@@ -7,8 +7,8 @@ import pytest
 from mdcluster.control.verbs import Verb
 from mdcluster.tools import mdcinspect
 from tests.blocks import BLOCK_BYTES, scattered_blocks
-from tests.cluster.traced import FULL_SPEED, TracedCluster
-from tests.cluster.workload import Workload
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.workload import Workload
 
 pytestmark = pytest.mark.cluster
 

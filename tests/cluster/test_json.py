@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import fork_server
-from tests.cluster.harness import TIMEOUT_S, Daemon
-from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support import fork_server
+from tests.cluster.support.harness import TIMEOUT_S, Daemon
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster

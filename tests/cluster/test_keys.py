@@ -17,9 +17,9 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import ReloadArgs, Verb
 from mdcluster.tools import mdcadm
 from tests.blocks import BLOCK_BYTES, scattered_blocks
-from tests.cluster.relay import relay
-from tests.cluster.traced import TracedCluster
-from tests.cluster.workload import Workload, verify_everywhere
+from tests.cluster.support.relay import relay
+from tests.cluster.support.traced import TracedCluster
+from tests.cluster.support.workload import Workload, verify_everywhere
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster

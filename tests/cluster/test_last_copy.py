@@ -9,11 +9,11 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import AssembleArgs, CreateArgs, GrowArgs, StopArgs, Verb
 from mdcluster.md.embedded.nbd.protocol import NbdError
 from tests.blocks import BLOCK_BYTES, Block
-from tests.cluster.arrays import IMAGE_MIB, start_with_array, states
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.images import data_area
-from tests.cluster.traced import FULL_SPEED, TracedCluster
-from tests.cluster.workload import verify_everywhere, write_now
+from tests.cluster.support.arrays import IMAGE_MIB, start_with_array, states
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.images import data_area
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.workload import verify_everywhere, write_now
 
 pytestmark = pytest.mark.cluster
 CHUNK_BYTES = 65536

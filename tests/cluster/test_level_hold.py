@@ -6,9 +6,9 @@ from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.version import VERSION
 from tests import released
 from tests.blocks import scattered_blocks
-from tests.cluster.images import assert_identical
-from tests.cluster.mixed_releases import ARRAYS, CURRENT_PYTHON, MixedCluster
-from tests.cluster.workload import Workload, verify_everywhere
+from tests.cluster.support.images import assert_identical
+from tests.cluster.support.mixed_releases import ARRAYS, CURRENT_PYTHON, MixedCluster
+from tests.cluster.support.workload import Workload, verify_everywhere
 
 pytestmark = pytest.mark.cluster
 

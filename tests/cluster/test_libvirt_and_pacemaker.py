@@ -19,10 +19,10 @@ from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.status import health
 from mdcluster.tools import ocf
-from tests.cluster.arrays import noisy_images, serving
-from tests.cluster.commands import assert_succeeded, create, mdcadm
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.arrays import noisy_images, serving
+from tests.cluster.support.commands import assert_succeeded, create, mdcadm
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.commands import run
-from tests.cluster.harness import Cluster
-from tests.cluster.images import superblock
+from tests.cluster.support.commands import run
+from tests.cluster.support.harness import Cluster
+from tests.cluster.support.images import superblock
 
 pytestmark = pytest.mark.cluster
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.command_results import create, mdcadm
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.traced import VERY_SLOW, TracedCluster
+from tests.cluster.support.command_results import create, mdcadm
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.traced import VERY_SLOW, TracedCluster
 
 pytestmark = pytest.mark.cluster
 

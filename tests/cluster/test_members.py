@@ -11,7 +11,7 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import ActionArgs, ReplaceArgs, SyncActionName, Verb
 from mdcluster.metadata.superblock import FEATURE_REPLACEMENT
 from tests.blocks import BLOCK_BYTES, scattered_blocks
-from tests.cluster.arrays import (
+from tests.cluster.support.arrays import (
     IMAGE_MIB,
     NAMES,
     create_array,
@@ -19,9 +19,14 @@ from tests.cluster.arrays import (
     states,
     verify_and_stop,
 )
-from tests.cluster.disk_faults import inject_eio
-from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise, superblock
-from tests.cluster.traced import (
+from tests.cluster.support.disk_faults import inject_eio
+from tests.cluster.support.images import (
+    assert_has_writes,
+    assert_identical,
+    fill_with_noise,
+    superblock,
+)
+from tests.cluster.support.traced import (
     FULL_SPEED,
     PACED,
     TracedCluster,
@@ -29,7 +34,7 @@ from tests.cluster.traced import (
     sync_writes,
     trace_positions,
 )
-from tests.cluster.workload import Workload, verify_everywhere
+from tests.cluster.support.workload import Workload, verify_everywhere
 
 pytestmark = pytest.mark.cluster
 

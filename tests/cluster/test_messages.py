@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from tests.cluster.commands import assert_succeeded, create, refusal, run_mdcadm
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.commands import assert_succeeded, create, refusal, run_mdcadm
+from tests.cluster.support.traced import TracedCluster
 from tests.terminal import Terminal
 
 pytestmark = pytest.mark.cluster

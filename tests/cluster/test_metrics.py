@@ -13,8 +13,8 @@ import pytest
 from mdcluster.control.verbs import Verb
 from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.tools.mdcadm import main
-from tests.cluster.harness import TIMEOUT_S, free_ports
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.harness import TIMEOUT_S, free_ports
+from tests.cluster.support.traced import TracedCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 

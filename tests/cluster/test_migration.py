@@ -8,9 +8,9 @@ import pytest
 
 from mdcluster.tools import mdcinspect
 from tests import foreign_images, md_cluster_images, plain_images
-from tests.cluster.admin import InProcessMdcadm
-from tests.cluster.images import superblock
-from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.admin import InProcessMdcadm
+from tests.cluster.support.images import superblock
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
 from tests.plain_images import MIB
 
 pytestmark = pytest.mark.cluster

@@ -5,9 +5,9 @@ import shutil
 
 import pytest
 
-from tests.cluster.commands import run
-from tests.cluster.images import superblock
-from tests.cluster.pattern_io import pattern_io
+from tests.cluster.support.commands import run
+from tests.cluster.support.images import superblock
+from tests.cluster.support.pattern_io import pattern_io
 
 pytestmark = pytest.mark.cluster
 

@@ -14,10 +14,10 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from tests.blocks import Block
-from tests.cluster.command_results import create, mdcadm, mdcadm_command
-from tests.cluster.harness import TIMEOUT_S, Daemon
-from tests.cluster.traced import FULL_SPEED, TracedCluster
-from tests.cluster.workload import write_now
+from tests.cluster.support.command_results import create, mdcadm, mdcadm_command
+from tests.cluster.support.harness import TIMEOUT_S, Daemon
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.workload import write_now
 
 pytestmark = pytest.mark.cluster
 

@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from mdcluster.md.embedded.nbd.protocol import NbdError
-from tests.cluster.admin import InProcessMdcadm
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.pattern_io import write
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.admin import InProcessMdcadm
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.pattern_io import write
+from tests.cluster.support.traced import TracedCluster
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster

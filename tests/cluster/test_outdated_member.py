@@ -3,10 +3,10 @@
 import pytest
 
 from tests.blocks import Block
-from tests.cluster.arrays import start_with_array
-from tests.cluster.commands import assert_succeeded, mdcadm
-from tests.cluster.traced import FULL_SPEED, TracedCluster
-from tests.cluster.workload import verify_everywhere, write_now
+from tests.cluster.support.arrays import start_with_array
+from tests.cluster.support.commands import assert_succeeded, mdcadm
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.workload import verify_everywhere, write_now
 
 pytestmark = pytest.mark.cluster
 

@@ -12,8 +12,8 @@ from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import CreateArgs, Verb
 from mdcluster.metadata.scan import read_member
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.polling import wait_for
-from tests.cluster.user_shell import UserShell
+from tests.cluster.support.polling import wait_for
+from tests.cluster.support.user_shell import UserShell
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 

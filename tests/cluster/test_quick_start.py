@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from mdcluster import hostfiles
-from tests.cluster.polling import is_listening, wait_for
-from tests.cluster.user_shell import UserShell
+from tests.cluster.support.polling import is_listening, wait_for
+from tests.cluster.support.user_shell import UserShell
 from tests.timings import TIMEOUT_S
 from tests.unit.tools import schemas
 

@@ -8,9 +8,9 @@ import pytest
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import ArrayModeArgs, Verb
-from tests.cluster.harness import Daemon
-from tests.cluster.pattern_io import can_write
-from tests.cluster.traced import FULL_SPEED, VERY_SLOW, TracedCluster
+from tests.cluster.support.harness import Daemon
+from tests.cluster.support.pattern_io import can_write
+from tests.cluster.support.traced import FULL_SPEED, VERY_SLOW, TracedCluster
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster

@@ -8,7 +8,7 @@ import pytest
 
 from mdcluster.core.model.cures import DEVICE
 from mdcluster.tools import mdcadm
-from tests.cluster.mirror import Mirror
+from tests.cluster.support.mirror import Mirror
 from tests.walk.copies.rig import Rig
 from tests.walk.report import Report
 

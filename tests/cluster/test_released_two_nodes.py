@@ -19,7 +19,7 @@ from mdcluster.members.survivor import has_newer_commit
 from mdcluster.metadata.scan import read_member
 from mdcluster.runtime.journal.store import Store
 from mdcluster.witness.client import CODEC
-from tests.cluster.two_nodes import TwoNodeCluster, mdcadm
+from tests.cluster.support.two_nodes import TwoNodeCluster, mdcadm
 from tests.etcd import Etcd
 from tests.support.etcd_witness import connect
 from tests.unit.witness import kit

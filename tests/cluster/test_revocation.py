@@ -7,8 +7,8 @@ import pytest
 
 from mdcluster.config.keystore import keygen
 from mdcluster.tools import mdcadm
-from tests.cluster.traced import assert_one_open_write_gate
-from tests.cluster.two_nodes import QuorumDisk, TwoNodeCluster
+from tests.cluster.support.traced import assert_one_open_write_gate
+from tests.cluster.support.two_nodes import QuorumDisk, TwoNodeCluster
 from tests.timings import daemon_ms
 
 pytestmark = pytest.mark.cluster

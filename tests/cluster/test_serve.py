@@ -16,8 +16,8 @@ import pytest
 from mdcluster.tools.mdcadm import main
 from mdcluster.tools.serve.relay import Relay
 from mdcluster.write_gate import boottime_ms
-from tests.cluster.harness import TIMEOUT_S, free_ports
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.harness import TIMEOUT_S, free_ports
+from tests.cluster.support.traced import TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]

@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.cluster.fake_hosts import FakeHosts
-from tests.cluster.polling import wait_for
+from tests.cluster.support.fake_hosts import FakeHosts
+from tests.cluster.support.polling import wait_for
 from tests.etcd import Etcd
 from tests.unit.tools import schemas
 

@@ -12,9 +12,9 @@ import pytest
 from mdcluster.core.model.cures import DEVICE
 from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.tools import ocf
-from tests.cluster.arrays import noisy_images, serving
-from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
-from tests.cluster.traced import FULL_SPEED, TracedCluster
+from tests.cluster.support.arrays import noisy_images, serving
+from tests.cluster.support.commands import assert_succeeded, create, mdcadm, refusal
+from tests.cluster.support.traced import FULL_SPEED, TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from tests.cluster.commands import assert_succeeded, mdcadm
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.commands import assert_succeeded, mdcadm
+from tests.cluster.support.traced import TracedCluster
 from tests.nbd_client import NbdClient, NbdRequestError
 from tests.timings import daemon_ms
 

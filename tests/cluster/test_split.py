@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.cluster.chain import WriteChain, newest_write
-from tests.cluster.images import assert_identical
-from tests.cluster.split_admin import SPLIT, SplitAdmin
-from tests.cluster.traced import TracedCluster, sync_writes, trace_positions
+from tests.cluster.support.chain import WriteChain, newest_write
+from tests.cluster.support.images import assert_identical
+from tests.cluster.support.split_admin import SPLIT, SplitAdmin
+from tests.cluster.support.traced import TracedCluster, sync_writes, trace_positions
 from tests.nbd_client import NbdClient, NbdRequestError
 
 pytestmark = pytest.mark.cluster

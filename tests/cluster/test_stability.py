@@ -9,10 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from mdcluster.control.verbs import CreateArgs, Verb
-from tests.cluster.command_results import mdcadm
-from tests.cluster.fence_agent import AGENT
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.traced import PACED, TracedCluster
+from tests.cluster.support.command_results import mdcadm
+from tests.cluster.support.fence_agent import AGENT
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.traced import PACED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 

@@ -10,8 +10,8 @@ import pytest
 
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.daemon.storage_test.marked import ARRAY_BLOCKS, MAGIC
-from tests.cluster.commands import mdcadm, refusal
-from tests.cluster.harness import Cluster
+from tests.cluster.support.commands import mdcadm, refusal
+from tests.cluster.support.harness import Cluster
 from tests.timings import TIMEOUT_S
 from tests.unit.tools import schemas
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.blocks import BLOCK_BYTES, scattered_blocks
-from tests.cluster.images import assert_has_writes, assert_identical, fill_with_noise
-from tests.cluster.traced import (
+from tests.cluster.support.images import assert_has_writes, assert_identical, fill_with_noise
+from tests.cluster.support.traced import (
     FULL_SPEED,
     PACED,
     SLOW_COPY_MS,
@@ -17,7 +17,7 @@ from tests.cluster.traced import (
     assert_one_open_write_gate,
     trace_positions,
 )
-from tests.cluster.workload import Workload, verify_everywhere
+from tests.cluster.support.workload import Workload, verify_everywhere
 
 pytestmark = pytest.mark.cluster
 

@@ -10,8 +10,8 @@ import pytest
 
 from mdcluster.core.rules.forecast.accesses import TRIALS, Access, Trial
 from mdcluster.core.rules.forecast.facts import Flaw
-from tests.cluster.audited import Audited
-from tests.cluster.commands import create
+from tests.cluster.support.audited import Audited
+from tests.cluster.support.commands import create
 
 pytestmark = pytest.mark.cluster
 

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from mdcluster.host.files import open_fd
-from tests.cluster.admin import mdcadm_runner
+from tests.cluster.support.admin import mdcadm_runner
 from tests.support.sparse import allocated_pages
 
 pytestmark = pytest.mark.cluster

@@ -6,8 +6,8 @@ import pytest
 
 from mdcluster.control.verbs import ReloadArgs, Verb
 from tests.blocks import scattered_blocks
-from tests.cluster.traced import TracedCluster, assert_one_open_write_gate
-from tests.cluster.workload import Workload, verify_everywhere
+from tests.cluster.support.traced import TracedCluster, assert_one_open_write_gate
+from tests.cluster.support.workload import Workload, verify_everywhere
 
 pytestmark = pytest.mark.cluster
 

@@ -8,12 +8,12 @@ from mdcluster.control.verbs import Verb
 from mdcluster.members.survivor import write_continue_without_mark
 from mdcluster.runtime.journal.store import Store
 from mdcluster.tools import mdcinspect
-from tests.cluster import commands
-from tests.cluster.fence_agent import AGENT
-from tests.cluster.images import assert_identical
-from tests.cluster.traced import assert_one_open_write_gate
-from tests.cluster.two_nodes import QuorumDisk, TwoNodeCluster, mdcadm
-from tests.cluster.workload import verify_everywhere
+from tests.cluster.support import commands
+from tests.cluster.support.fence_agent import AGENT
+from tests.cluster.support.images import assert_identical
+from tests.cluster.support.traced import assert_one_open_write_gate
+from tests.cluster.support.two_nodes import QuorumDisk, TwoNodeCluster, mdcadm
+from tests.cluster.support.workload import verify_everywhere
 from tests.etcd import Etcd
 from tests.unit.tools.schemas import check
 

@@ -8,8 +8,8 @@ import pytest
 from mdcluster.tools.commands import check_run
 from mdcluster.tools.mdcadm import main
 from mdcluster.tools.render import progress
-from tests.cluster.images import superblock
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.images import superblock
+from tests.cluster.support.traced import TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster

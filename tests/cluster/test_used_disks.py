@@ -9,9 +9,9 @@ import pytest
 
 from mdcluster.members.discovery.signatures import probe
 from mdcluster.metadata.scan import read_member
-from tests.cluster.admin import mdcadm_runner
-from tests.cluster.pattern_io import pattern_io
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.admin import mdcadm_runner
+from tests.cluster.support.pattern_io import pattern_io
+from tests.cluster.support.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
 

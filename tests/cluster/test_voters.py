@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import NodeArgs, Verb
-from tests.cluster.harness import free_ports
-from tests.cluster.pattern_io import can_write
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.harness import free_ports
+from tests.cluster.support.pattern_io import can_write
+from tests.cluster.support.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
 

@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from mdcluster.tools.mdcadm import main
-from tests.cluster.commands import run_mdcadm
-from tests.cluster.harness import TIMEOUT_S
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.commands import run_mdcadm
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.traced import TracedCluster
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster

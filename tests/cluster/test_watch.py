@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import TIMEOUT_S, Daemon
-from tests.cluster.traced import PACED, VERY_SLOW, TracedCluster
+from tests.cluster.support.harness import TIMEOUT_S, Daemon
+from tests.cluster.support.traced import PACED, VERY_SLOW, TracedCluster
 from tests.terminal import Terminal
 from tests.unit.tools import schemas
 

@@ -7,9 +7,9 @@ from itertools import product
 import pytest
 
 from mdcluster.control.arrays import Health
-from tests.cluster.commands import assert_succeeded, create, mdcadm, refusal
-from tests.cluster.harness import Cluster
-from tests.cluster.standbys import Standbys
+from tests.cluster.support.commands import assert_succeeded, create, mdcadm, refusal
+from tests.cluster.support.harness import Cluster
+from tests.cluster.support.standbys import Standbys
 
 pytestmark = pytest.mark.cluster
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.command_results import create, mdcadm
-from tests.cluster.harness import Cluster
-from tests.cluster.traced import TracedCluster
+from tests.cluster.support.command_results import create, mdcadm
+from tests.cluster.support.harness import Cluster
+from tests.cluster.support.traced import TracedCluster
 
 pytestmark = pytest.mark.cluster
 

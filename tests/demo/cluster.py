@@ -1,4 +1,4 @@
-"""The demo's cluster: three daemons from `tests.cluster.harness`.
+"""The demo's cluster: three daemons from `tests.cluster.support.harness`.
 
 Events come from the control sockets. Changes are made by calling the main function of `mdcadm` in
 this process, so that their measured time does not include starting Python.
@@ -22,7 +22,7 @@ from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.daemon.sandbox.files import _SERVICE_PROGRAM
 from mdcluster.tools.mdcadm import main as mdcadm_main
-from tests.cluster.harness import Cluster, Daemon, WaitTimeoutError
+from tests.cluster.support.harness import Cluster, Daemon, WaitTimeoutError
 from tests.demo.errors import CheckError
 from tests.timings import TIMEOUT_S
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from mdcluster.control.arrays import ArrayDetail
-from tests.cluster.harness import Daemon
-from tests.cluster.images import SECTOR_BYTES, fill_with_noise
-from tests.cluster.workload import Workload
+from tests.cluster.support.harness import Daemon
+from tests.cluster.support.images import SECTOR_BYTES, fill_with_noise
+from tests.cluster.support.workload import Workload
 from tests.demo.cluster import ARRAY, IMAGE_MIB, SPEED_KIB, WINDOW_KIB, DemoCluster, NodeEvent
 from tests.demo.errors import check
 from tests.demo.view import View

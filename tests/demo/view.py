@@ -23,7 +23,7 @@ from mdcluster.control.arrays import ArrayList, MdstatArray, MdstatData, SyncInf
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
-from tests.cluster.harness import Daemon
+from tests.cluster.support.harness import Daemon
 from tests.demo.cluster import DemoCluster, NodeEvent
 from tests.demo.workload import Clients
 

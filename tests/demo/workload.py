@@ -1,6 +1,6 @@
 """The demo's NBD clients, which write and read on every node, and checks of the member images.
 
-The clients come from `tests.cluster.workload`. Each 4 KiB block records its author and version.
+The clients come from the cluster tests. Each 4 KiB block records its author and version.
 A read on any node fails the demo if it returns a version older than the last acknowledged write.
 """
 
@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from tests.blocks import BLOCK_BYTES, NOISE_PREFIX, Block, scattered_blocks
-from tests.cluster.images import SECTOR_BYTES, assert_has_writes, differences, superblock
-from tests.cluster.workload import Workload, WorkloadStats, verify_everywhere
+from tests.cluster.support.images import SECTOR_BYTES, assert_has_writes, differences, superblock
+from tests.cluster.support.workload import Workload, WorkloadStats, verify_everywhere
 from tests.demo.errors import check
 
 BLOCKS: Final = 600

@@ -39,6 +39,12 @@ ALWAYS_WATCHED = frozenset(
 )
 
 
+def scenario_path(name: str) -> Path:
+    """Return the script with this name, whichever topic's folder it is in."""
+    (path,) = Path(__file__).parent.glob(f"*/{name}.txt")
+    return path
+
+
 class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessCommands):
     """The state of one run of a scenario. `out` collects the output of the current block."""
 

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.scenarios.runner import Runner
+from tests.scenarios.runner import Runner, scenario_path
 from tests.scenarios.script import ScenarioError
 
 HERE = Path(__file__).parent
-SCENARIOS = sorted(HERE.glob("*.txt"))
+SCENARIOS = sorted({*HERE.glob("*/*.txt")} - {*HERE.glob("read-lease/*")})
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda p: p.stem)
@@ -20,13 +20,14 @@ def test_scenario(path: Path, rewrite: bool) -> None:
 
 
 def test_every_run_is_the_same() -> None:
-    paths = [HERE / "resync-windows.txt", HERE / "listed-answers-or-fenced.txt"]
+    paths = [scenario_path("resync-windows"), scenario_path("listed-answers-or-fenced")]
     assert [Runner(p).run() for p in paths] == [Runner(p).run() for p in paths]
 
 
 @pytest.mark.parametrize("path", sorted(HERE.rglob("*.txt")), ids=lambda p: p.stem)
 def test_scenario_is_listed_in_readme(path: Path) -> None:
-    assert f"`{path.relative_to(HERE)}`" in (HERE / "README.md").read_text(encoding="utf-8")
+    assert f"{path.name}`" in (HERE / "README.md").read_text(encoding="utf-8")
+    assert scenario_path(path.stem) == path
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from mdcluster.daemon.service import Service
 from mdcluster.host.sdnotify import SystemdNotifier
 from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.md.kernel.linux.dm import DmError
-from tests.cluster.ports import free_ports
+from tests.cluster.support.ports import free_ports
 from tests.nbd_client import NbdClient
 from tests.timings import TIMEOUT_S
 from tests.unit.md.driver_suite import wait_until

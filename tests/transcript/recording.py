@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.tools.monitor.retries import FIRST_DELAY_MS
-from tests.cluster.mixed_releases import MixedCluster
-from tests.cluster.polling import is_listening
+from tests.cluster.support.mixed_releases import MixedCluster
+from tests.cluster.support.polling import is_listening
 from tests.released import ROOT
 from tests.timings import TIMEOUT_S
 from tests.transcript.rows import ROWS

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.images import superblock
+from tests.cluster.support.images import superblock
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.conftest import MD_STATE
 from tests.vm.lab import Disk

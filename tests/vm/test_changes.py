@@ -1,7 +1,7 @@
 """Administrative changes, issued on a random host while all hosts write, reach every kernel."""
 
 from tests.blocks import BLOCK_BYTES
-from tests.cluster.images import SECTOR_BYTES, differences, superblock
+from tests.cluster.support.images import SECTOR_BYTES, differences, superblock
 from tests.vm.cluster.commands import D1, D2, D3, PATH, mdcadm, until_all_show
 from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Disk

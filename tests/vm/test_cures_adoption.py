@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.images import superblock
+from tests.cluster.support.images import superblock
 from tests.vm.cluster.adoption import (
     LAB,  # noqa: F401 - for conftest
     MEMBER_PATHS,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.images import assert_identical
+from tests.cluster.support.images import assert_identical
 from tests.vm.cluster import packaged, tenant
 from tests.vm.cluster.packaged import shell_with_package
 from tests.vm.cluster.recipes import LIMIT_S

@@ -3,7 +3,7 @@
 import hashlib
 from pathlib import Path
 
-from tests.cluster.images import superblock
+from tests.cluster.support.images import superblock
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.lab import Disk, Guest, Lab
 

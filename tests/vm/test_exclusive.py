@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from mdcluster.control.verbs import Verb
-from tests.cluster.images import assert_identical
+from tests.cluster.support.images import assert_identical
 from tests.vm.cluster.commands import PATH, run
 from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.lab import Disk

@@ -8,7 +8,7 @@ import re
 import pytest
 
 from mdcluster.control.verbs import Verb
-from tests.cluster.images import assert_identical
+from tests.cluster.support.images import assert_identical
 from tests.vm.cluster.harness import SLOW_RESYNC
 from tests.vm.cluster.proof import Proof
 from tests.vm.cluster.raw_disks import write_counts

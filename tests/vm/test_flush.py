@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from mdcluster.control.verbs import Verb
-from tests.cluster.images import assert_identical
+from tests.cluster.support.images import assert_identical
 from tests.vm.cluster.gates import gate_name
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.lab import Disk, Guest, Lab

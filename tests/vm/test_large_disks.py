@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from tests.blocks import BLOCK_BYTES
-from tests.cluster.images import SECTOR_BYTES, superblock
+from tests.cluster.support.images import SECTOR_BYTES, superblock
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.lab import Disk, Lab
 

@@ -3,7 +3,7 @@
 import pytest
 
 from mdcluster.control.arrays import Health
-from tests.cluster.images import assert_identical, superblock
+from tests.cluster.support.images import assert_identical, superblock
 from tests.vm.cluster.commands import D1, D3, PATH, mdcadm, run, until_all_show
 from tests.vm.lab import Disk
 

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests import plain_images
-from tests.cluster.images import superblock
+from tests.cluster.support.images import superblock
 from tests.plain_images import MIB
 from tests.vm.cluster import md_cluster
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster

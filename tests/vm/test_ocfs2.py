@@ -15,7 +15,7 @@ from mdcluster.config.settings import parse_settings
 from mdcluster.control.verbs import Verb
 from mdcluster.fence.agent.metadata import AgentMetadata
 from mdcluster.fence.stall import longest_stall_ms, o2cb_threshold_for
-from tests.cluster.images import assert_identical, superblock
+from tests.cluster.support.images import assert_identical, superblock
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.ocfs2 import FILES, THRESHOLD, Ocfs2
 from tests.vm.lab import Disk, Guest, Lab

@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from tests.cluster.images import assert_identical
+from tests.cluster.support.images import assert_identical
 from tests.vm.cluster.installed import FileLoad, installed_lab_args
 from tests.vm.cluster.recipes import run_recipe, shell
 

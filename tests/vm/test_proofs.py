@@ -10,7 +10,7 @@ import pytest
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import Verb
-from tests.cluster.images import differences
+from tests.cluster.support.images import differences
 from tests.vm.cluster.daemon import NO_SUSPEND_FLAG
 from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Disk, FenceMode

@@ -9,7 +9,7 @@ import pytest
 
 from mdcluster.control.verbs import ReleaseArgs, Verb
 from tests.blocks import scattered_blocks
-from tests.cluster.images import data_area, superblock
+from tests.cluster.support.images import data_area, superblock
 from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.cluster.iscsi import CONFIG, IscsiCluster
 from tests.vm.cluster.proof import BLOCKS, Proof

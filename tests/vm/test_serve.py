@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tests.blocks import Block
-from tests.cluster.images import assert_has_writes, assert_identical
+from tests.cluster.support.images import assert_has_writes, assert_identical
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.verifier import NUMBERS
 from tests.vm.lab import Disk

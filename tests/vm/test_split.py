@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.cluster.images import assert_identical
+from tests.cluster.support.images import assert_identical
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.ocfs2 import LIMIT_S, MOUNT, Ocfs2
 from tests.vm.cluster.raw_disks import write_counts

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from tests.cluster.images import superblock
+from tests.cluster.support.images import superblock
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cluster.images import assert_identical
+from tests.cluster.support.images import assert_identical
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.host_files import RULES
 from tests.vm.conftest import MD_STATE

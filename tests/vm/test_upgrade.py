@@ -10,7 +10,7 @@ from mdcluster.control.verbs import NodeArgs, Verb
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from tests import released
 from tests.blocks import scattered_blocks
-from tests.cluster.images import assert_identical, fill_with_noise
+from tests.cluster.support.images import assert_identical, fill_with_noise
 from tests.vm.cluster import gates
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.load import Load

@@ -8,7 +8,7 @@ import signal
 import sys
 import time
 
-from tests.cluster.harness import WaitTimeoutError
+from tests.cluster.support.harness import WaitTimeoutError
 from tests.walk import backend, quota
 from tests.walk.admin import DONE, LOST, REFUSED
 from tests.walk.nodes import TOPOLOGIES

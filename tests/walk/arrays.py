@@ -4,7 +4,7 @@ import os
 import uuid
 
 from mdcluster.metadata.superblock import ROLE_MAX
-from tests.cluster.images import SECTOR_BYTES, superblock
+from tests.cluster.support.images import SECTOR_BYTES, superblock
 from tests.walk import model
 from tests.walk.model import BLOCK_BYTES, CELL_BYTES
 

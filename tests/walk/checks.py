@@ -4,7 +4,7 @@ import time
 
 from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
 from mdcluster.control.verbs import ArrayArgs, Verb
-from tests.cluster.images import SECTOR_BYTES
+from tests.cluster.support.images import SECTOR_BYTES
 from tests.walk.arrays import CHUNK_BYTES
 from tests.walk.model import CELL_BYTES, snapshot_problem
 from tests.walk.report import Violation

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import MemberStep, Scope, Verb
-from tests.cluster.images import SECTOR_BYTES
+from tests.cluster.support.images import SECTOR_BYTES
 from tests.walk.arrays import SIZES_BYTES
 
 EXCLUDED = {

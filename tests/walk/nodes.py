@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from mdcluster.config.keystore import KEYS_DIR
 from mdcluster.witness.initialize import initialize
-from tests.cluster import fork_server
-from tests.cluster.guests import install_libvirt
-from tests.cluster.harness import Cluster
+from tests.cluster.support import fork_server
+from tests.cluster.support.guests import install_libvirt
+from tests.cluster.support.harness import Cluster
 from tests.nbd_client import NbdClient
 from tests.timings import TIMEOUT_S
 from tests.walk.copies import daemon

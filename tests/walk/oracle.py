@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 
-from tests.cluster.harness import WaitTimeoutError
+from tests.cluster.support.harness import WaitTimeoutError
 from tests.walk import backend
 from tests.walk.copies.daemon import BLOCK_BYTES
 from tests.walk.copies.disks import DATA_OFFSET_BYTES, bad_block, is_bad

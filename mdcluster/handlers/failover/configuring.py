@@ -21,7 +21,7 @@ from mdcluster.failover.model.mount_warnings import mount_warnings
 from mdcluster.failover.model.stacks import AUTO, Stack
 from mdcluster.handlers.failover import candidates, guests, live_changes, stacks
 from mdcluster.handlers.node_access import NodeAccess
-from mdcluster.requests import failover
+from mdcluster.requests import failover as requests
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.status.failover.groups import array_names
 from mdcluster.status.views import array_states
@@ -31,7 +31,7 @@ _FORCE_HINT: Final = "fix that, name other nodes with --candidates, or give --fo
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    failover: Changes = ()  # If there are none, the request is built as usual.
+    changes: Changes = ()  # If there are none, the request is built as usual.
     warnings: tuple[str, ...] = ()  # They include the problems that `force` has overridden.
     activations: tuple[StartArray, ...] = ()  # These must be done before `changes`.
     interruptions: tuple[str, ...] = ()  # of a running group
@@ -54,11 +54,11 @@ class Configurator:
     def __init__(self, node: NodeAccess) -> None:
         self._node, self._view = node, node.view_without_waits
 
-    async def check(self, args: failover.AnyFailoverArgs, sink: ReplySink) -> Checked:
+    async def check(self, args: requests.AnyFailoverArgs, sink: ReplySink) -> Checked:
         if not isinstance(args, FailoverArgs):
             return Checked()
-        stack = await stacks.find(self._node, failover.arrays_to_search(args, self._view()))
-        config = failover.new_config(args, view := self._view(), stack)
+        stack = await stacks.find(self._node, requests.arrays_to_search(args, self._view()))
+        config = requests.new_config(args, view := self._view(), stack)
         with _told_if_slow(sink, "waiting for the check of each candidate"):
             warnings = await self._problems(args, config, stack)
             definitions, of_guests = await guests.prepare(self._node, args, config)
@@ -66,16 +66,16 @@ class Configurator:
             raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(of_guests), _FORCE_HINT))
         warnings += [text for text in of_guests if text not in warnings]
         warnings += mount_warnings(config, view)
-        warnings += _left_behind(config.services, failover.at_level(stack, view), view)
+        warnings += _left_behind(config.services, requests.at_level(stack, view), view)
         warnings += await candidates.warnings(self._node.runtime.remote_calls, view.cluster, config)
         if group_of(view.cluster, config.services.arrays[0]) is None:
             warnings += [x async for x in stacks.unmanaged_layers(self._node, config.services)]
         running = _changing_group(view, config)
         present = stack
-        if running and not failover.names_a_mount(args):
-            present = await stacks.find(self._node, failover.future_arrays(args, self._view()))
+        if running and not requests.names_a_mount(args):
+            present = await stacks.find(self._node, requests.future_arrays(args, self._view()))
         # Another command may have changed the other settings during the checks.
-        config = failover.new_config(args, view := self._view(), stack)
+        config = requests.new_config(args, view := self._view(), stack)
         request = (ChangeRequest(SetFailover(config, definitions)),)
         if (running := _changing_group(view, config)) is None:
             return Checked(request, tuple(warnings))
@@ -106,7 +106,7 @@ class Configurator:
             return found
         # A problem that only concerns mounts which the command has not named is just a warning.
         if args.mount != AUTO:
-            named = failover.new_config(args, self._view(), stack.without_plain_mounts())
+            named = requests.new_config(args, self._view(), stack.without_plain_mounts())
             if named != config and not await candidates.problems(calls, cluster, named):
                 return found
         raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), _FORCE_HINT))

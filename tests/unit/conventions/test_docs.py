@@ -48,9 +48,7 @@ def test_named_tests_exist() -> None:
 
 def test_named_scenarios_exist() -> None:
     folder = ROOT / "tests/scenarios"
-    assert [
-        n for n in _names_listed_under("scenarios") if not (folder / f"{n}.txt").is_file()
-    ] == []
+    assert [n for n in _names_listed_under("scenarios") if not any(folder.rglob(f"{n}.txt"))] == []
 
 
 def test_every_planted_bug_stands_for_an_invariant() -> None:

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from mdcluster.core.model.waits import WaitCause
-from tests.cluster.cure_cases import CASES, TESTED_ELSEWHERE
+from tests.cluster.support.cure_cases import CASES, TESTED_ELSEWHERE
 
 TESTS = Path(__file__).parents[2]
 

@@ -32,7 +32,7 @@ from mdcluster.metadata.device import DeviceWriter
 from mdcluster.runtime import effect_queue, observe
 from mdcluster.runtime.journal.store import Record, Store
 from mdcluster.runtime.loop import Runtime
-from tests.cluster.harness import free_ports
+from tests.cluster.support.harness import free_ports
 from tests.unit.limits import LIMIT_S
 from tests.unit.mesh.kit import hello
 

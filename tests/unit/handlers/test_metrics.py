@@ -17,7 +17,7 @@ from mdcluster.core.messages import SuspendedRangeReport
 from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.metrics import server
 from mdcluster.metrics.recorder import Recorder
-from tests.cluster.harness import free_ports
+from tests.cluster.support.harness import free_ports
 from tests.unit.limits import LIMIT_S
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.blocks import BLOCK_BYTES
-from tests.cluster.images import fill_with_noise
+from tests.cluster.support.images import fill_with_noise
 from tests.demo import workload
 from tests.demo.cluster import NodeEvent
 from tests.demo.errors import CheckError, check

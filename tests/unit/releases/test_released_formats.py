@@ -25,7 +25,7 @@ from mdcluster.metadata import cluster_area, rings
 from mdcluster.metadata.scan import read_member
 from mdcluster.runtime.journal.store import EntryRecord, HardStateRecord, Store
 from mdcluster.runtime.loop import CODEC
-from tests.cluster.images import data_area
+from tests.cluster.support.images import data_area
 from tests.unit.members import kit
 
 FIXTURES = Path(__file__).parents[2] / "fixtures"

@@ -17,7 +17,7 @@ from mdcluster.witness.backends import quorum_warnings
 from mdcluster.witness.client import WitnessClient, WitnessError
 from mdcluster.witness.etcd import EtcdWitness
 from mdcluster.witness.etcd_gateway import EtcdGateway
-from tests.cluster.harness import TIMEOUT_S, free_ports
+from tests.cluster.support.harness import TIMEOUT_S, free_ports
 from tests.etcd import Etcd, three_members
 from tests.support.etcd_witness import connect
 from tests.unit.witness.kit import check_witness_contract, read, snapshot, terms, write

@@ -13,7 +13,7 @@ from typing import Any, Self
 from mdcluster.control.client import Client
 from mdcluster.control.protocol import SOCKET_PATH, EventLine
 from mdcluster.control.verbs import CreateArgs, ReleaseArgs, Verb
-from tests.cluster.images import fill_with_noise
+from tests.cluster.support.images import fill_with_noise
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster, WaitTimeoutError
 from tests.vm.lab import Disk, Guest, Lab
 

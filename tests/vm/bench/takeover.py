@@ -14,7 +14,7 @@ from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.watchdog_wait import spared_ms
 from tests.bench.figures import Figure
 from tests.blocks import BLOCK_BYTES
-from tests.cluster.images import differences
+from tests.cluster.support.images import differences
 from tests.vm.bench.cluster import ARRAY, MEMBERS, BenchCluster, EventListener, RunOptions, cluster
 from tests.vm.bench.rounds import Round, median_row, numbers, ratios
 from tests.vm.cluster.harness import timing

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from mdcluster.control.verbs import ReleaseArgs, Verb
 from tests.blocks import BLOCK_BYTES, encode_block
-from tests.cluster.images import assert_identical, data_area, superblock
+from tests.cluster.support.images import assert_identical, data_area, superblock
 from tests.vm.cluster import gates
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.staged import StagedFault

@@ -6,7 +6,7 @@ from types import MappingProxyType
 
 from mdcluster.control.verbs import Verb
 from mdcluster.witness.initialize import initialize
-from tests.cluster.images import assert_identical
+from tests.cluster.support.images import assert_identical
 from tests.vm.cluster.harness import FENCE_AGENT, VmCluster
 from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.lab import Disk, LabError

@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from tests.blocks import Block
-from tests.cluster.images import assert_has_writes, assert_identical
+from tests.cluster.support.images import assert_has_writes, assert_identical
 from tests.vm.lab import Guest, GuestProcess, LabError, LabTimeoutError
 
 CLIENTS = Path(__file__).with_name("clients.py")

@@ -18,7 +18,7 @@ from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.protocol import SOCKET_PATH
 from mdcluster.control.verbs import ActivateArgs, CreateArgs, NoArgs, NodeArgs, SyncBudgetArgs, Verb
 from mdcluster.witness.initialize import initialize
-from tests.cluster.images import superblock
+from tests.cluster.support.images import superblock
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk, Lab
 from tests.vm.lab.accelerator import uses_uml

@@ -7,7 +7,7 @@ from pathlib import Path
 from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import ReleaseArgs, Verb
 from tests.blocks import Block, scattered_blocks
-from tests.cluster.images import fill_with_noise
+from tests.cluster.support.images import fill_with_noise
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.load import Load
 from tests.vm.lab import Lab, LabError

@@ -5,7 +5,7 @@ import random
 from mdcluster.fence.reservations.commands import key_of
 from mdcluster.witness.initialize import initialize
 from tests.blocks import scattered_blocks
-from tests.cluster.images import data_area, superblock
+from tests.cluster.support.images import data_area, superblock
 from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.cluster.proof import BLOCKS, Proof
 from tests.vm.lab import Disk

@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 
-from tests.cluster.harness import WaitTimeoutError
+from tests.cluster.support.harness import WaitTimeoutError
 from tests.walk import backend, quota
 from tests.walk.copies import planted, rules, steps
 from tests.walk.copies.checks import check_all

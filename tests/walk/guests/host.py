@@ -8,7 +8,7 @@ import traceback
 from contextlib import suppress
 
 from mdcluster.control.protocol import SOCKET_PATH
-from tests.cluster.harness import WaitTimeoutError
+from tests.cluster.support.harness import WaitTimeoutError
 from tests.timings import TIMEOUT_S
 from tests.vm.lab import GuestDeadError, LabError
 from tests.vm.lab.kernel_log import MD_STATE

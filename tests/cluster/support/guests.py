@@ -1,0 +1,97 @@
+"""A cluster with keys, in which every node has a mock of libvirt, and the array r is for guests."""
+
+from mdcluster.failover.guests.bundles import expanded
+from mdcluster.failover.guests.store import Store
+from tests.cluster.support.commands import assert_succeeded, create, mdcadm
+from tests.cluster.support.harness import Cluster
+from tests.support import mock_libvirt
+from tests.support.mock_libvirt import MockLibvirt, guest_xml
+
+SETTINGS = """
+[timing]
+retry_max_ms = 100
+fence_delay_ms = 3000
+"""
+DISKS = {"web": "/dev/md/r1", "db": "/dev/md/r2", "mail": "/dev/md/r3"}
+
+
+def install_libvirt(cluster):
+    """Return each node's libvirt. Call this before the daemons start."""
+    found = {}
+    for name, daemon in cluster.daemons.items():
+        root, logs = daemon.base / "libvirt", cluster.base / "writes"
+        found[name] = libvirt = MockLibvirt(root, name, daemon.socket.parent, logs)
+        libvirt.install_hook()
+        text = daemon.config.read_text()
+        text += "" if "[failover]\n" in text else "\n[failover]\n"
+        daemon.config.write_text(text.replace("[failover]\n", f"[failover]\n{libvirt.settings}"))
+    return found
+
+
+def stored(cluster, node, guest):
+    """Return the guest's definition and UEFI variables in each of the node's sets."""
+    state_dir = cluster[node].state_dir
+    sets = state_dir.glob("guests/*/" + "[0-9a-f]" * 16)
+    bundles = filter(None, (Store(state_dir, x.parent.name).bundle(x.name, guest) for x in sets))
+    contents = (one.contents for one in bundles)
+    return [(one.xml, one.variables and expanded(one.variables).decode()) for one in contents]
+
+
+class Hypervisors(Cluster):
+    def __init__(self, base, nodes=3, *, has_keys=True, timeout_ms=60_000):
+        super().__init__(base, nodes, settings=f"{SETTINGS}[failover]\ntimeout_ms = {timeout_ms}\n")
+        self.libvirt, self.logs_dir = install_libvirt(self), base / "writes"
+        if has_keys:
+            self.use_keys()
+
+    def __exit__(self, kind, *error):
+        super().__exit__(kind, *error)
+        for name, libvirt in self.libvirt.items():
+            libvirt.close()
+            if kind and (log := self[name].socket.parent / "failover.log").exists():
+                print(f"the agent of {name}:\n{log.read_text()}")
+        for guest in () if kind else DISKS:
+            assert not mock_libvirt.write_violation(self.logs_dir, guest)
+
+    def start_all(self):
+        """Also create the array on a, and define the guests there."""
+        super().start_all()
+        create(self, "a", "r", [self.image(x, 8) for x in "xy"], "--assume-clean", "--exclusive")
+        for guest, disk in DISKS.items():
+            self.libvirt["a"].define(guest_xml(guest, disk))
+
+    def protect(self, *guests):
+        self.command("--failover", "r", f"--guest={','.join(guests)}", "--prefer=a,b")
+        self.until_write_on("a", *guests)
+
+    def command(self, *words):
+        done = mdcadm(self, self.live_daemons[-1].name, *words)
+        assert_succeeded(done)
+        return done.stdout + done.stderr
+
+    def report(self, *words):
+        return mdcadm(self, self.live_daemons[-1].name, *words).stdout
+
+    def group(self):
+        return self.live_daemons[-1].status().failovers[0]
+
+    def until_states(self, **states):
+        self.until(lambda: dict(self.group().guests) == states, f"the guests are {states}")
+
+    def running(self):
+        """Return the node of each guest that has a process."""
+        found = [(x, node) for node, libvirt in self.libvirt.items() for x in libvirt.running()]
+        assert len(dict(found)) == len(found), f"a guest runs twice: {found}"
+        return dict(found)
+
+    def until_write_on(self, node, *guests):
+        """Wait until just these guests run, all on this node, and each has written again."""
+        before = {x: len(mock_libvirt.writes(self.logs_dir, x)) for x in guests}
+
+        def have_written():
+            news = [mock_libvirt.writes(self.logs_dir, x)[count:] for x, count in before.items()]
+            is_placed = self.running() == dict.fromkeys(guests, node)
+            is_recorded = (self.group().owner, self.group().state) == (node, "running")
+            return is_placed and is_recorded and all(x and x[-1][1] == node for x in news)
+
+        self.until(have_written, f"{guests} write on {node}")

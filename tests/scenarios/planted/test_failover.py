@@ -1,0 +1,79 @@
+"""Planted bugs in the rules for failover groups, each caught by a scenario."""
+
+from dataclasses import replace
+
+import pytest
+
+from mdcluster.core.env import Env
+from mdcluster.core.local import services
+from mdcluster.core.local.services import LocalServices
+from mdcluster.core.rules.failover import groups as rules
+from mdcluster.core.rules.failover import guests
+from mdcluster.core.rules.failover import migration as migrations
+from mdcluster.core.rules.failover import retries as policy
+from mdcluster.core.writer.commit.superblock_writes import SuperblockWrites
+from mdcluster.core.writer.failover import reconciler, storage_watch
+from mdcluster.core.writer.failover.reconciler import FailoverReconciler
+from tests.scenarios.planted.check import assert_caught
+
+
+def _ended_at_once(group, *_):
+    return replace(group, former_services=None)
+
+
+BUGS = {
+    "takes_over_in_the_lease": (FailoverReconciler, "_has_lease_ended", lambda *_: True, "lease"),
+    "fenced_owner_renews": (LocalServices, "_is_confirmed_owner", lambda *_: True, "lease"),
+    "gives_up_an_array_in_use": (LocalServices, "holds", lambda *_: False, "stuck"),
+    "failed_start_is_awaited": (LocalServices, "_keep_movable", lambda *_: None, "stuck"),
+    "restart_pauses": (rules, "service_lease_extra_ms", lambda *_: 0, "restart"),
+    "commands_take_the_array": (rules, "command_refusal", lambda *_: None, "moves"),
+    "a_move_awaits_a_heartbeat": (reconciler, "wake_in", lambda *_: None, "moves"),
+    "sites_are_ignored": (Env, "sites", {}, "sites"),
+    "failures_have_no_end": (policy, "TRIES_MAX", 99, "gives-up"),
+    "tries_have_no_pauses": (policy, "pause_ms", lambda *_: 0, "gives-up"),
+    "faults_are_not_shown": (policy, "with_status", lambda group, _: group, "faults"),
+    "a_fault_moves_nothing": (policy, "moves_for_fault", lambda *_: False, "faults"),
+    "a_brief_fault_moves": (policy, "_FAULT_GRACE", 0, "faults"),
+    "moves_to_an_unfit_node": (policy, "fit_nodes", lambda nodes, _: nodes, "faults"),
+    "failed_move_stays_down": (policy, "abandons_release", lambda *_: False, "returns"),
+    "failed_drain_is_repeated": (policy, "why_move_failed", lambda *_: "", "returns"),
+    "repeated_drain_skips_the_standby": (rules, "without_failures", lambda group: group, "repeats"),
+    "suspended_move_is_healthy": (policy, "left_alone", lambda group: group, "returns"),
+    "a_move_makes_it_writable": (policy, "with_readonly", lambda group, _: group, "readonly"),
+    "leftovers_are_ignored": (FailoverReconciler, "_leftover", lambda *_: None, "leftover"),
+    "a_takeover_awaits_agents": (policy, "awaits_agents", lambda _: True, "absent-agent"),
+    "a_move_awaits_no_agent": (policy, "awaits_agents", lambda _: False, "absent-agent"),
+    "hands_over_in_a_placement": (FailoverReconciler, "is_placing", False, "placement"),
+    "awaits_a_fenced_owner": (SuperblockWrites, "_has_live_user", lambda *_: True, "unrecorded"),
+    "owner_takes_the_quorum": (policy, "may_fall_silent", lambda *_: True, "storage-quorum"),
+    "a_dropped_array_is_free_at_once": (rules, "holder_of", rules.group_of, "changes"),
+    "a_change_ends_unreported": (policy, "after_change", _ended_at_once, "changes"),
+    "an_inactive_array_joins": (rules, "revised", lambda group, _: group, "changes"),
+    "a_takeover_starts_every_guest": (services, "guests_off", lambda _: (), "guests"),
+    "a_crash_outlasts_the_owner": (guests, "without_guest_failures", lambda group: group, "guests"),
+    "a_stale_status_counts": (guests, "is_current", lambda *_: True, "guests"),
+    "a_new_list_drops_the_notes": (rules, "guest_states", lambda _: {}, "guests"),
+    "undoing_forgets_a_guest": (policy, "with_reported_guests", lambda group, _: group, "guests"),
+    "guests_move_cold": (migrations, "moves_live", lambda _: False, "migration"),
+    "cold_is_ignored": (rules, "_moving_cold", lambda group, cold: group, "migration"),
+    "an_address_migrates": (migrations, "obstacle", lambda _: "", "migration"),
+    "the_peer_comes_unannounced": (migrations, "may_activate", lambda *_: True, "migration"),
+    "a_migration_waits_for_ever": (migrations, "PATIENCE", 999, "migration"),
+    "no_turn_is_awaited": (migrations, "has_confirmed", lambda *_: True, "migration-split"),
+    "a_failure_stops_the_peer": (migrations, "_has_guests", lambda _: False, "migration-split"),
+    "a_failed_migration_repeats": (migrations, "_failed", lambda x, _: x, "migration-split"),
+    "a_lost_holder_is_awaited": (
+        migrations,
+        "_peer_leaves",
+        lambda *_, **__: None,
+        "migration-faults",
+    ),
+    "moves_for_late_paths": (storage_watch, "_OUTAGE_RETRY_TIMES", 0, "storage"),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_is_caught(name, monkeypatch):
+    *patch, scenario = BUGS[name]
+    assert_caught(monkeypatch, (*patch, f"failover-{scenario}"))

@@ -1,0 +1,130 @@
+"""Planted bugs in the rules that keep many arrays writing: steady arrays, the grace and pacing."""
+
+from dataclasses import replace
+
+import pytest
+
+from mdcluster.core.liveness.write_grace import WriteGrace, is_steady
+from mdcluster.core.local.read_pinning import ReadPinning
+from mdcluster.core.model.array import MemberState
+from mdcluster.core.writer import auto_re_add, pacer
+from mdcluster.core.writer.commit import catch_up
+from mdcluster.core.writer.reconciler import Reconciler
+from tests.scenarios import md
+from tests.scenarios.runner import Runner, scenario_path
+from tests.scenarios.script import ScenarioError
+
+FOREVER_MS = 10**9
+_md_is_steady = md.Md._is_steady
+_begin_grace = WriteGrace.begin
+_transfer = Reconciler._transfer_writer_for_sync
+_update_pins = ReadPinning.update
+
+
+def _steady_despite(field):
+    """The driver judges md, so these bugs are planted in the model: it overlooks one field."""
+
+    def overlooks(host, array):
+        real = getattr(host, field)
+        setattr(host, field, type(real)())
+        try:
+            return _md_is_steady(host, array)
+        finally:
+            setattr(host, field, real)
+
+    return md.Md, "_is_steady", overlooks
+
+
+def _steady_despite_a_sync(stored, in_use):
+    return is_steady(replace(stored, sync=None), in_use)
+
+
+def _steady_despite_other_members(stored, _):
+    return is_steady(stored, {m.device: m.state is MemberState.IN_SYNC for m in stored.writable})
+
+
+def _endless_grace(grace, arrays):
+    _begin_grace(grace, arrays)
+    grace.until_ms += FOREVER_MS
+
+
+def _transfer_waits_afresh(reconciler, state):
+    reconciler._transfer_due_ms = None
+    _transfer(reconciler, state)
+
+
+def _pins_ignore_a_lost_writer(pinning, *args, **options):
+    _update_pins(pinning, *args, **options | {"without_writer": False})
+
+
+# Each bug has the `setattr` arguments, its scenario, and the command that must fail there.
+BUGS = {
+    "steady_despite_a_range": (
+        *_steady_despite("suspended_ranges"),
+        "restart-not-steady",
+        ":10: until not holds r0 c",
+    ),
+    "steady_despite_a_pending_failure": (
+        *_steady_despite("write_pending"),
+        "restart-not-steady",
+        ":23: until not holds r0 c",
+    ),
+    "steady_despite_other_members": (
+        *(md, "is_steady", _steady_despite_other_members),
+        "restart-not-steady",
+        "expect holds r1 c",
+    ),
+    "steady_despite_a_sync": (
+        *(md, "is_steady", _steady_despite_a_sync),
+        "restart-not-steady",
+        "expect holds r2 c",
+    ),
+    "grace_never_ends": (
+        *(WriteGrace, "begin", _endless_grace),
+        "restart-invisible",
+        "expect holds r0 a",
+    ),
+    "grace_despite_a_lockout": (
+        *(WriteGrace, "end", lambda _: None),
+        "restart-locked-out",
+        "expect holds r0 c",
+    ),
+    "pacer_keeps_long_work": (
+        *(pacer, "COUNTS_FOR_MS", FOREVER_MS),
+        "many-arrays-sync-starts",
+        "expect saw StartSync r4",
+    ),
+    "re_adds_postponed_without_limit": (
+        *(auto_re_add, "_BURST_MAX_MS", FOREVER_MS),
+        "many-arrays-re-add-burst",
+        "expect member x0 x0b in_sync",
+    ),
+    "transfer_waits_without_limit": (
+        *(Reconciler, "_transfer_writer_for_sync", _transfer_waits_afresh),
+        "transfer-waits-for-re-add",
+        "expect writer b",
+    ),
+    "transfer_cuts_a_re_add_short": (
+        *(Reconciler, "_has_work_to_finish", lambda _: False),
+        "transfer-waits-for-re-add",
+        "expect writer a",
+    ),
+    "no_resends_while_the_hash_changes": (
+        *(catch_up, "_BUSY_PAUSE_MS", FOREVER_MS),
+        "many-arrays-catch-up",
+        "expect not holds r0 c",
+    ),
+    "shared_reads_unpinned_without_a_writer": (
+        *(ReadPinning, "update", _pins_ignore_a_lost_writer),
+        "pinned-reads-exclusive",
+        "expect saw b: PinReads r0 on",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_planted_bug_is_caught(monkeypatch, name):
+    *patch, scenario, command = BUGS[name]
+    monkeypatch.setattr(*patch)
+    with pytest.raises(ScenarioError, match=command):
+        Runner(scenario_path(scenario)).run()

@@ -1,0 +1,81 @@
+"""Reason codes of refusals, and the texts that the first release parses instead of codes."""
+
+import copy
+import json
+from pathlib import Path
+
+import pytest
+
+from mdcluster.control import verbs
+from mdcluster.control.protocol import Reply, ReplyState, decode_daemon_line, encode
+from mdcluster.control.verbs import AssembleArgs, Verb, build_request, parse_args
+from mdcluster.core.messages import MESSAGES, PrepareReply
+from mdcluster.core.model import refusal_texts
+from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.errors import RequestError
+from mdcluster.requests.names import replace_uuids_with_paths
+from mdcluster.wire.codec import Codec
+
+
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [
+        ("leave: the other nodes can use d2, and it is the last good member", "leave_array"),
+        ("leave: the other nodes can use d2, and policy local_fault = leave", "leave_array"),
+        ("leave: cannot set d2 faulty: it has the last copy in sync of some data", "failed"),
+        ("leaves: cannot set d2 faulty: it has the last copy in sync of some data", "failed"),
+        ("no writer: no quorum; nothing was changed", "no_writer"),
+        ("/d appears to contain x; use --force if it is to be overwritten", "needs_confirmation"),
+        ("largest drive exceeds size; use --force if that is meant", "needs_confirmation"),
+        ("", "failed"),
+    ],
+)
+def test_the_code_of_an_old_refusal_is_inferred(text, code):
+    assert refusal_texts.parse_refusal("", text).code == code
+
+
+@pytest.mark.parametrize("code", Code)
+@pytest.mark.parametrize("cause", ["leaves: last copy", "leave: last copy", "data: last copy"])
+def test_an_old_daemon_leaves_exactly_when_the_code_says_so(code, cause):
+    text = refusal_texts.text_for_peer(Reason(code, cause))
+    assert text.startswith("leave") == (code is Code.LEAVE_ARRAY)
+    assert refusal_texts.parse_refusal(code, text).code == code
+
+
+@pytest.mark.parametrize("code", ["conflict", "of_a_later_release"])
+def test_a_reply_carries_its_code_whatever_the_text(code):
+    text = "no writer: x; nothing was changed"
+    line = encode(Reply(1, ReplyState.REFUSED, Reason(code, text)))
+    assert json.loads(line)["code"] == code
+    reply = decode_daemon_line(line)
+    assert (reply.code, reply.text, reply.text.hint) == (code, text, refusal_texts.NOTHING_CHANGED)
+
+
+def test_a_reason_can_be_sent_wherever_text_can():
+    codec, reply = Codec(MESSAGES), PrepareReply(1, 1, Reason(Code.BUSY, "in use"), (), ())
+    assert codec.decode(codec.encode(reply)) == reply
+
+
+def test_every_code_is_documented():
+    manual = (Path(__file__).parents[4] / "docs/reference/CONTROL.md").read_text()
+    assert [code for code in Code if f"| `{code}` |" not in manual] == []
+
+
+def test_only_refusals_have_a_code():
+    assert "code" not in json.loads(encode(Reply(1, ReplyState.DONE)))
+    assert json.loads(encode(Reply(1, ReplyState.REFUSED, "no")))["code"] == "failed"
+
+
+def test_the_code_survives_on_the_way_to_the_client():
+    reason = prefixed("data", Reason(Code.BUSY, "resyncing", "try later"))
+    arrived = RequestError(replace_uuids_with_paths(copy.deepcopy(reason), (), {}, {})).refusal
+    assert (arrived, arrived.code) == ("data: resyncing; try later", "busy")
+    assert RequestError("no").refusal.code == "invalid"
+
+
+def test_a_request_omits_defaults_that_an_older_daemon_may_not_know(monkeypatch):
+    monkeypatch.setitem(verbs._OPTIONAL_ARG_COUNTS_IN_FIRST_RELEASE, AssembleArgs, 1)
+    args = AssembleArgs("p", "data", run=True)
+    request = build_request(1, Verb.ASSEMBLE, args)
+    assert request.args == {"proposal": "p", "array": "data", "devices": [], "run": True}
+    assert parse_args(request) == args
