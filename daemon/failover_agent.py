@@ -19,7 +19,7 @@ from mdcluster.failover.host.host import Host
 from mdcluster.failover.host.network import Network
 from mdcluster.failover.model.records import UNIT_RUN_DIR, Mailbox
 from mdcluster.host import access as guard
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 
 REBOOT_DEADLINE_S: Final = 90.0
 

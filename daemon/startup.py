@@ -61,11 +61,12 @@ from mdcluster.runtime.journal.store import StartRecord, Store
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.timed_journal import TimedJournal
 from mdcluster.runtime.view_cache import ViewCache
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.tasks import reporting_task_crashes
 from mdcluster.scheduling.workers import reporting_thread_crashes
 from mdcluster.version import VERSION
 from mdcluster.witness.service import WitnessService
-from mdcluster.write_gate import WriteGate, boottime_ms
+from mdcluster.write_gate import WriteGate
 
 log = logging.getLogger("mdcluster.daemon")
 
@@ -341,7 +342,7 @@ def _node_config(
         configured_timing=settings.timing,
         reset_timing=config.reset_timing,
         local_fault=policy.local_fault,
-        serial_suspend=opened.driver.serial_holds,
+        serial_suspend=opened.driver.serial_suspend,
         arrays_outlive_daemon=opened.driver.outlives_daemon,
         inherited=inherited,
         steady=[array for array in inherited if opened.driver.was_inherited_steady(array)],

@@ -3,7 +3,7 @@
 from collections.abc import Container, Iterable
 
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.view import NodeView
 
 ADVICE = (

@@ -14,7 +14,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.failover import Unfitness
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.core.rules.forecast.facts import (
     FenceDefect,
     FenceMethod,
@@ -35,8 +35,8 @@ from mdcluster.fence.methods import fence_methods
 from mdcluster.handlers.failover.link import AgentLink
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.runtime.view_cache import ViewCache
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.status.forecast.situations import with_nodes
-from mdcluster.write_gate import boottime_ms
 
 _Members = tuple[tuple[ArrayId, tuple[DeviceId, ...], bool], ...]
 

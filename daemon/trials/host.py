@@ -14,7 +14,7 @@ from mdcluster.config.settings import Settings
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.failover import Services
 from mdcluster.core.model.ids import ArrayId
-from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.daemon.startup import Core
 from mdcluster.daemon.trials.cable import Cabling, find_cabling
 from mdcluster.daemon.trials.periodic import SHORT_PERIOD_MS, PeriodicCheck

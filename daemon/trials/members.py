@@ -11,7 +11,7 @@ from typing import Final
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
 from mdcluster.core.rules.copies.twins import Answer
-from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.core.rules.forecast.facts import Flaw, MemberDefect
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.members.discovery.device_scan import DeviceScan
@@ -19,8 +19,8 @@ from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.disks.verifying import why_unusable
 from mdcluster.members.write_trial import REFUSAL_ERRNOS, check_permissions, try_writing
 from mdcluster.runtime.effects.reservations import MemberReservations
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.workers import IoTimeoutError
-from mdcluster.write_gate import boottime_ms
 
 _PROOF_VALID_MS: Final = 600_000
 """How long a disk counts as the real member, and not as a clone, after it has shown the mark that

@@ -6,7 +6,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, TypeVar
 
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 
 log = logging.getLogger("mdcluster.daemon")
 

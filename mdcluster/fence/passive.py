@@ -14,7 +14,7 @@ from collections.abc import Callable
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing
 from mdcluster.fence.provider import Confirmed, NotConfirmed
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 
 DEADLINE_S = 1.0
 

@@ -10,8 +10,8 @@ from mdcluster.core.model.changes import SetCheckWindow
 from mdcluster.core.model.syncs import ScrubPhase
 from mdcluster.core.view import NodeView
 from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.status import views
-from mdcluster.write_gate import boottime_ms
 
 RETRY_MS: Final = 60_000
 

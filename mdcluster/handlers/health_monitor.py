@@ -21,13 +21,13 @@ from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.runtime import observe
 from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.wait_exchange import PEER_WAITS_EXPIRY_S, merge_waits
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.tasks import every
 from mdcluster.status import health, views
 from mdcluster.status.failover.cures import adapt_wait
 from mdcluster.status.measurements import merge_measured_waits
 from mdcluster.status.node_states import NodeStates
 from mdcluster.status.wait_ages import WaitAges
-from mdcluster.write_gate import boottime_ms
 
 HEALTH_INTERVAL_S: Final = 1.0
 HEALTH_CHECK_CPU_SHARE: Final = 0.002

@@ -17,8 +17,8 @@ from mdcluster.control.verbs import MonitorsArgs
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.view import NodeView
 from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.status import views
-from mdcluster.write_gate import boottime_ms
 
 REPORTS_MAX: Final = 16
 _TIMEOUT_S: Final = 2.0

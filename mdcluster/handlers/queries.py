@@ -40,6 +40,7 @@ from mdcluster.mesh.roster import LinkState, LinkStatus
 from mdcluster.requests.names import find_snapshot
 from mdcluster.runtime import observe
 from mdcluster.runtime.wait_exchange import trim_to_fit_reply
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.status import health, views
 from mdcluster.status.mdstat_rows import MdstatRows
 from mdcluster.status.node_states import NodeStates
@@ -48,7 +49,6 @@ from mdcluster.status.unfinished import AwaitedWork
 from mdcluster.status.wait_ages import WaitAges
 from mdcluster.status.write_caches import with_write_caches
 from mdcluster.version import VERSION
-from mdcluster.write_gate import boottime_ms
 
 REFRESH_CPU_SHARE: Final = 0.02
 """The largest share of the event loop's time that status refreshes after events may take."""

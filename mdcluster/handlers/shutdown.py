@@ -14,7 +14,7 @@ from mdcluster.md.driver import Driver
 from mdcluster.md.results import DriverError
 from mdcluster.runtime.wait_exchange import ShutdownRequest, WaitExchange
 from mdcluster.status import views
-from mdcluster.status.failover.groups import infos
+from mdcluster.status.failover.reports import infos
 
 DEADLINE_S = 10.0
 

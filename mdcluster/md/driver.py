@@ -69,7 +69,7 @@ class Driver(Protocol):
     """The md arrays of one host. A driver carries out commits and reports faults to the core."""
 
     @property
-    def serial_holds(self) -> bool:
+    def serial_suspend(self) -> bool:
         """Whether only one node at a time may move its suspended range, as before Linux 6.7."""
 
     @property
@@ -104,8 +104,8 @@ class Driver(Protocol):
         of them that are running are returned, as the caller treats the rest as stopped. An unknown
         running array is taken over if possible, or listed in `strangers`. On return, in each array:
 
-        * All writes are suspended, as by `hold` of the whole array, with no gap since the earlier
-          suspended range. Failed writes may still be in flight until they are unblocked.
+        * All writes are suspended, as by `suspend_range` of the whole array, with no gap since the
+          earlier suspended range. Failed writes may still be in flight until they are unblocked.
         * Copying has stopped, as after `stop_sync`. Left alone, md would finish its window.
         * Reads use a single copy, and no write has been unblocked by `unblock` or `activate`.
         * The bitmap slot and its bits are unchanged.
@@ -212,7 +212,9 @@ class Driver(Protocol):
         fails. Before Linux 6.7, only a reshape waits.
         """
 
-    async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:  # sets in_sync
+    async def mark_in_sync(
+        self, array: ArrayId, devices: Iterable[DeviceId]
+    ) -> None:  # sets in_sync
         """Mark recovered members as in sync, so that reads may use them.
 
         Pass all members of a recovery at once, or md would start to recover the others again.
@@ -246,7 +248,7 @@ class Driver(Protocol):
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
         """Set the array ranges in which members may hold poison. Reads never return poison."""
 
-    async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
+    async def suspend_range(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         """Suspend writes in exactly [lo, hi), and return once the writes in flight have drained.
 
         A write that ends at lo may also wait. If a failure has blocked a write, the call either
@@ -257,7 +259,7 @@ class Driver(Protocol):
     def write_count(self, array: ArrayId) -> int | None:
         """Count this node's application writes since the array started. None means unknown."""
 
-    async def hold_all(self, array: ArrayId, on: bool) -> None:  # suspends all writes
+    async def suspend_all(self, array: ArrayId, on: bool) -> None:  # suspends all writes
         """Suspend or resume all writes, as for a lost I/O lease. The suspended range is kept."""
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None: ...

@@ -369,7 +369,7 @@ async def run_steps(
         elif isinstance(step, SetReadOnlyStep):
             await driver.set_read_only(step.array, step.on)
         else:
-            await driver.take_in(step.array, step.devices)
+            await driver.mark_in_sync(step.array, step.devices)
 
 
 async def _start(driver: Driver, step: Start, before_run: BeforeRunHook) -> None:

@@ -20,7 +20,7 @@ from mdcluster.metadata.cluster_area import newest_header
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.scan import read_header_copies
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 
 RECHECK_INTERVAL_MS: Final = 250
 """How long the embedded driver trusts a check that no other cluster has adopted a member."""

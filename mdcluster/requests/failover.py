@@ -18,7 +18,7 @@ from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.failover import FailoverConfig, Mode, Services, Volume
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.failover.groups import group_of, settings_refusal
+from mdcluster.core.rules.failover.lifecycle import group_of, settings_refusal
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.failover.model import values

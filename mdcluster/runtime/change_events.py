@@ -14,7 +14,7 @@ from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.runtime import observe
 from mdcluster.runtime.attribution import NAME_MAX_CHARS, proposer_of
 from mdcluster.status.differences import DisplayNames, differences
-from mdcluster.status.failover.groups import group_differences
+from mdcluster.status.failover.reports import group_differences
 from mdcluster.status.new_array import new_array_text
 
 DESCRIPTION_MAX_CHARS: Final = 768

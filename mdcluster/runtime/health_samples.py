@@ -14,8 +14,8 @@ from mdcluster.core.rules.snapshots import snapshot_array
 from mdcluster.md.driver import Driver
 from mdcluster.md.results import DriverError
 from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.status.measurements import ArrayMeasurements, SuperblockProbe
-from mdcluster.write_gate import boottime_ms
 
 RESCAN_MIN_S: Final = 1.0
 RESCAN_MAX_S: Final = 30.0

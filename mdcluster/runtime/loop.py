@@ -39,9 +39,10 @@ from mdcluster.runtime.wait_exchange import (
     WhyReply,
     WhyRequest,
 )
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import FeatureLevelError, WireError
-from mdcluster.write_gate import WriteGate, boottime_ms
+from mdcluster.write_gate import WriteGate
 
 log = logging.getLogger(__name__)
 

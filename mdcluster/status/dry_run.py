@@ -35,7 +35,7 @@ from mdcluster.formatting import plural
 from mdcluster.md import plan as md
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.status.differences import DisplayNames, differences
-from mdcluster.status.failover.groups import group_differences
+from mdcluster.status.failover.reports import group_differences
 
 PLACEHOLDER_BITMAP_OFFSET = 0
 

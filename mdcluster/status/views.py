@@ -52,7 +52,7 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.cluster.votes import majority, votes_of
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
     needs_sync,
@@ -71,7 +71,7 @@ from mdcluster.members.discovery.registry import ClusterMember
 from mdcluster.mesh.roster import LinkStatus
 from mdcluster.metadata import bitmap
 from mdcluster.status import remembered, unfinished
-from mdcluster.status.failover import groups
+from mdcluster.status.failover import reports
 from mdcluster.status.speed import SyncSpeeds
 
 WRITER_ROLE = "writer"
@@ -151,7 +151,7 @@ def status(view: NodeView, state: LocalState, version: str = "") -> ClusterStatu
         witness=_witness_info(view),
         continues_without=node_names(view).get(view.waived, "") if view.waived else "",
         sync_budget=SyncBudgetInfo(*astuple(view.cluster.sync_budget)),
-        failovers=groups.infos(view),
+        failovers=reports.infos(view),
         failed_fences=remembered.failed_fences(view.cluster),
     )
 
@@ -264,7 +264,7 @@ def named_waits(view: NodeView, array: ArrayId | None = None) -> tuple[WaitInfo,
     for state in (one for one in states if array is None or one.uuid == array):
         found += [*_paused_or_readonly_waits(state), *_migration_waits(state, names)]
         found += unfinished.waits(state)
-    return (*found, *groups.waits(view, array))
+    return (*found, *reports.waits(view, array))
 
 
 def _migration_waits(state: ArrayState, names: dict[str, str]) -> Iterator[WaitInfo]:
@@ -381,7 +381,7 @@ def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
                 stopped_here=is_stopped_here(view, state, scope),
                 exclusive=state.exclusive,
                 unowned=is_unowned(state, view.cluster.level),
-                managed=groups.is_managed(group_of(view.cluster, state.uuid)),
+                managed=reports.is_managed(group_of(view.cluster, state.uuid)),
             )
             for state in array_states(view)
         ),
@@ -447,7 +447,7 @@ def _detail(
         sites=_site_infos(state),
         write_mostly=tuple(m.device for m in state.members if m.write_mostly),
         snapshot=snapshot_info(view, state),
-        failover=groups.info_of(view, state.uuid),
+        failover=reports.info_of(view, state.uuid),
         exclusive=state.exclusive,
         nbd_uri=_nbd_uri(state, local_state.statuses.get(state.uuid)),
     )

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.tools.mdcadm import main
 from mdcluster.tools.serve.relay import Relay
-from mdcluster.write_gate import boottime_ms
 from tests.cluster.support.harness import TIMEOUT_S, free_ports
 from tests.cluster.support.traced import TracedCluster
 from tests.unit.tools import schemas

@@ -10,8 +10,8 @@ from mdcluster.core.model.changes import (
     SetFailover,
     SetFailoverMode,
 )
-from mdcluster.core.rules.failover.groups import group_of
 from mdcluster.core.rules.failover.guests import guest_states
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.writer.reservations import standby_members, users_of
 from tests.scenarios.script import ScenarioError
 from tests.support import guest_host

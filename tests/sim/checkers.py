@@ -588,7 +588,8 @@ class Checkers:
         return inside or array.is_held or not array.started
 
     def range_moves(self, array: MdArray) -> None:
-        """With `serial_holds`, check that no two hosts move a suspended range at the same time."""
+        """With `serial_suspend`, check that no two hosts move a suspended range at the same
+        time."""
         self.world.event_counts["holds_moved"] += 1
         for other in self.world.hosts if self.world.quirks.serial_suspend else ():
             there = (

@@ -23,7 +23,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.failover import Mode, Readiness, Stage
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY
-from mdcluster.core.rules.failover import groups as rules
+from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from tests.sim import held_levels, site_worlds, ties
 from tests.sim.faults import SECOND_US

@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.core.local import services
 from mdcluster.core.model.failover import Duty
-from mdcluster.core.rules.failover import groups as rules
+from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.writer.failover.failed_starts import FailedStarts

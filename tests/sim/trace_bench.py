@@ -208,7 +208,7 @@ class ModelBench:
             raise DriverError("its role is taken")
         self._commit(replace(self._state, members=(*self._state.members, member)))
 
-    async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
+    async def mark_in_sync(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         for taken in devices:
             self._leg(taken)
             self._change(taken, state=MemberState.IN_SYNC, replacement=False)
@@ -233,13 +233,13 @@ class ModelBench:
 
     # --- driver calls for suspended ranges, bitmaps and syncs -----------------------------
 
-    async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
+    async def suspend_range(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         self._range_suspended = False
         self._run_effect(effects.SetSuspendedRange(array, lo_sectors, hi_sectors))
         while not self._range_suspended:  # noqa: ASYNC110 -- the script may first have to unblock a member
             await asyncio.sleep(0.001)
 
-    async def hold_all(self, array: ArrayId, on: bool) -> None:
+    async def suspend_all(self, array: ArrayId, on: bool) -> None:
         self._host.md.set_all_suspended(on)
         self.settle()
 

@@ -12,7 +12,7 @@ from mdcluster.fence.reservations.commands import ReservationError
 from mdcluster.fence.reservations.provider import ReservationFence
 from mdcluster.fence.reservations.registrations import Registrations
 from mdcluster.fence.reservations.status import ReservationStatus
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 
 
 @dataclass

@@ -17,7 +17,8 @@ from mdcluster.runtime.effects.executor import Executor
 from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.runtime.journal.store import Store
 from mdcluster.runtime.loop import Runtime
-from mdcluster.write_gate import WriteGate, boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
+from mdcluster.write_gate import WriteGate
 from tests.nbd_client import NbdClient
 from tests.timings import TIMEOUT_S, short_timing
 from tests.unit.md.driver_suite import wait_until

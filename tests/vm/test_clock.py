@@ -9,7 +9,7 @@ pytestmark = pytest.mark.kernel("6.12")
 
 COMPARE = """
 import time
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 def sample():
     raw_ms = lambda: time.clock_gettime_ns(time.CLOCK_MONOTONIC_RAW) // 10**6
     return raw_ms(), boottime_ms(), time.clock_gettime(time.CLOCK_BOOTTIME) * 1000, raw_ms()

@@ -17,6 +17,7 @@ from mdcluster.control.errors import ControlError
 from mdcluster.control.mdstat_text import mdstat
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.live.stream import EventSubscription
 from mdcluster.tools.mdadm import mdadmconf
@@ -26,7 +27,6 @@ from mdcluster.tools.monitor.courier import REPORT_INTERVAL_S, Courier
 from mdcluster.tools.monitor.delivery import AlertChannels, AlertSender, host_name
 from mdcluster.tools.monitor.reminders import Reminders
 from mdcluster.tools.output import Output
-from mdcluster.write_gate import boottime_ms
 
 DEFAULT_POLL_S: Final = 60
 FAST_POLL_S: Final = 2.0

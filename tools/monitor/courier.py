@@ -12,12 +12,12 @@ from mdcluster.control.json_records import to_json
 from mdcluster.control.monitors import MonitorReport, MonitorsData, NodeMonitors
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import MonitorsArgs, Verb
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.tools.monitor.alerts import NO_WRITER_ALERT_MS, Alert, MonitorOptions
 from mdcluster.tools.monitor.backlog import Backlog
 from mdcluster.tools.monitor.deliveries import REPORTED_MAX, SentElsewhere
 from mdcluster.tools.monitor.delivery import AlertSender
 from mdcluster.tools.monitor.turns import LAG_MAX_MS, Ahead, Sighting, monitors_ahead
-from mdcluster.write_gate import boottime_ms
 
 REPORT_INTERVAL_S: Final = 5
 REPORT_VALID_MS: Final = 20_000

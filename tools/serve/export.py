@@ -20,13 +20,13 @@ from mdcluster.control.protocol import Reply
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.control.verbs import ActivateArgs, ExclusiveArgs, Verb
 from mdcluster.errors import MdclusterError
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.tools import queries
 from mdcluster.tools.commands.changes import new_proposal_id
 from mdcluster.tools.commands.readiness import local_device
 from mdcluster.tools.serve import qemu
 from mdcluster.tools.serve.device import PinnedDevice
 from mdcluster.tools.serve.relay import Relay, listen
-from mdcluster.write_gate import boottime_ms
 
 POLL_S = 0.5
 MIN_RENEWAL_INTERVAL_S = 0.1

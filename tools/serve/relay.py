@@ -9,7 +9,7 @@ import threading
 from contextlib import suppress
 
 from mdcluster.config.address import Address
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 
 BUFFER_BYTES = 256 * 1024
 CLIENT_TIMEOUT_S = 15

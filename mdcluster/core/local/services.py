@@ -39,7 +39,7 @@ from mdcluster.core.model.failover import (
 )
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.rules.failover import groups as rules
+from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.fitness import Condition, doubtful_groups

@@ -27,7 +27,7 @@ from mdcluster.core.model.witness import Bid, WitnessRecord
 from mdcluster.core.quorum.election import Election, Role
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.failover.fitness import Condition
-from mdcluster.core.rules.failover.groups import takeover_delay_ms
+from mdcluster.core.rules.failover.lifecycle import takeover_delay_ms
 from mdcluster.core.rules.standing import (
     Party,
     SiteRank,

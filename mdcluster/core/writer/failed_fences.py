@@ -24,7 +24,7 @@ from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.fence_attempts import FenceAttempt, Result
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.core.rules.failover.remembered import has_failed_fence
 from mdcluster.core.rules.forecast.facts import Provider
 from mdcluster.core.writer.commit.commits import Commits

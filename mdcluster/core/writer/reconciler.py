@@ -20,7 +20,7 @@ from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, Device
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.copies import returns
 from mdcluster.core.rules.copies.records import Copies
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
 from mdcluster.core.rules.sync import scrubs

@@ -12,7 +12,7 @@ from mdcluster.core.model.ids import DeviceId, Incarnation, NodeId
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.copies.reads import sync_sources
-from mdcluster.core.rules.failover.groups import is_candidate
+from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.site_loss import unfenced_devices
 from mdcluster.core.writer.current_term import WriterState
 

@@ -4,7 +4,7 @@ from enum import Enum, auto
 from typing import Final
 
 from mdcluster.core.model.failover import GuestState, GuestStatus
-from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.failover.guests.virsh import Condition
 from mdcluster.failover.model.records import GuestProgress, Progress
 

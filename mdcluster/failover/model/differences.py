@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 
 from mdcluster.core.model.failover import Services
 from mdcluster.core.model.ids import ArrayId
-from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.core.rules.forecast.facts import Difference, Remedy
 from mdcluster.failover.model import layout
 from mdcluster.failover.model.mount_options import flags

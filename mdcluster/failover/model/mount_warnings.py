@@ -10,7 +10,7 @@ from typing import Final
 
 from mdcluster.control.forecast import first_few
 from mdcluster.core.model.failover import FailoverConfig
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.view import NodeView
 from mdcluster.status.views import array_states
 

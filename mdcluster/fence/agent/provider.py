@@ -42,8 +42,8 @@ from mdcluster.fence.agent.metadata import (
 from mdcluster.fence.agent.monitor import STATUS_OFF, STATUS_ON, AgentMonitor
 from mdcluster.fence.program import RunResult, run_bounded
 from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, reason_to_postpone
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.tasks import start_job
-from mdcluster.write_gate import boottime_ms
 
 BACKOFF_MIN_MS = 2_000
 BACKOFF_MAX_MS = 60_000

@@ -20,8 +20,8 @@ from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, rea
 from mdcluster.fence.reservations.commands import ReservationError
 from mdcluster.fence.reservations.registrations import Registrations
 from mdcluster.members.disks.membership import LostMemberError
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.tasks import start_job
-from mdcluster.write_gate import boottime_ms
 
 DEVICE_TIMEOUTS_PER_FENCE = 16
 """A fence attempt may last as long as this many device commands of `probe_deadline_ms` each."""

@@ -27,9 +27,9 @@ from mdcluster.fence.reservations.commands import Lun, ReservationError, key_of
 from mdcluster.fence.reservations.path_queries import PathQueries
 from mdcluster.fence.reservations.status import ReservationStatus
 from mdcluster.host import blockdev, multipathd
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.scheduler import Urgency, with_urgency
 from mdcluster.scheduling.workers import Workers
-from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")

@@ -35,8 +35,8 @@ from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog.kill_timer import KillTimer
 from mdcluster.fence.watchdog.pretimeout import clear_pretimeout, kept_pretimeout_text
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.timers import aligned_delay_s
-from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger(__name__)
 

@@ -23,8 +23,8 @@ from mdcluster.core.model.cluster import Voter
 from mdcluster.core.model.failover import Duty, Group, Order, Services, Stage
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.node import Node
-from mdcluster.core.rules.failover.groups import clipped, group_of
 from mdcluster.core.rules.failover.guests import has_guests
+from mdcluster.core.rules.failover.lifecycle import clipped, group_of
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests.bundles import stamp_epoch
 from mdcluster.failover.guests.checks import storage_problems
@@ -38,9 +38,9 @@ from mdcluster.handlers.failover.launcher import Launcher
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.mesh.roster import LinkState
 from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.tasks import every, start_job, start_monitor
 from mdcluster.scheduling.workers import Workers
-from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger("mdcluster.daemon")
 

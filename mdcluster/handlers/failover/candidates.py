@@ -10,7 +10,7 @@ from typing import Final
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.failover import Bind, FailoverConfig, Services, Volume
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.model import layout
 from mdcluster.failover.model.values import NFS_UNIT

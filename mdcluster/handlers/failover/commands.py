@@ -14,7 +14,7 @@ from mdcluster.core.events import ChangeRequested
 from mdcluster.core.model.failover import Mode, Phase, Stage
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.handlers.failover import migrations
@@ -25,7 +25,7 @@ from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import TAKE_EFFECT_TIMEOUT_S, Proposals
 from mdcluster.requests.change_request import ChangeRequest
 from mdcluster.requests.failover import AnyFailoverArgs, node_name
-from mdcluster.status.failover.groups import info_of, infos
+from mdcluster.status.failover.reports import info_of, infos
 from mdcluster.status.views import WRITER_ROLE
 
 _STEP_TIMEOUT_S: Final = 600.0

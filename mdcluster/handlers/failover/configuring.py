@@ -12,7 +12,7 @@ from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.changes import SetFailover, StartArray
 from mdcluster.core.model.failover import FailoverConfig, Group, Services
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.failover.model import layout
@@ -23,7 +23,7 @@ from mdcluster.handlers.failover import candidates, guests, live_changes, stacks
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests import failover as requests
 from mdcluster.requests.change_request import ChangeRequest, Changes
-from mdcluster.status.failover.groups import array_names
+from mdcluster.status.failover.reports import array_names
 from mdcluster.status.views import array_states
 
 _FORCE_HINT: Final = "fix that, name other nodes with --candidates, or give --force"

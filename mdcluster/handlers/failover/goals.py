@@ -10,8 +10,8 @@ from mdcluster.core.model.failover import FAILURES_MAX, Cause, Mode, Phase, Stag
 from mdcluster.core.model.reasons import Code, Reason
 from mdcluster.errors import RequestError
 from mdcluster.requests.failover import MODE_BY_VERB
-from mdcluster.status.failover.groups import wait_of
 from mdcluster.status.failover.guests import reunion
+from mdcluster.status.failover.reports import wait_of
 
 COLD_HINT: Final = (
     "fix that and repeat the command, or add --cold to shut the guests down and start them there"

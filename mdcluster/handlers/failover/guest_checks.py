@@ -20,8 +20,8 @@ from mdcluster.control.json_records import from_json
 from mdcluster.core.model.failover import Group, Services, Unfitness
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
-from mdcluster.core.rules.failover.groups import clipped, group_of
 from mdcluster.core.rules.failover.guests import guests_off
+from mdcluster.core.rules.failover.lifecycle import clipped, group_of
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests import checks, memory
 from mdcluster.failover.guests.bundles import stamp_epoch

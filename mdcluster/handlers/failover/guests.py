@@ -8,7 +8,7 @@ from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.failover import FailoverConfig
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.failover.model.guests import Draft, Prepared

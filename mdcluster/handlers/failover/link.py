@@ -19,7 +19,7 @@ from mdcluster.core.model.failover import Action, Readiness, ServiceState
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
-from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.core.rules.forecast.facts import Difference
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests.reactions import statuses_of

@@ -6,7 +6,7 @@ from dataclasses import replace
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import StartArray
 from mdcluster.core.model.failover import Group, Services
-from mdcluster.core.rules.failover.groups import join_epoch_of
+from mdcluster.core.rules.failover.lifecycle import join_epoch_of
 from mdcluster.failover.model import layout, restarts
 from mdcluster.failover.model.stacks import Stack
 

@@ -7,7 +7,7 @@ from typing import Final
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.failover import Group, Mode, Stage
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.rules.failover.groups import is_candidate
+from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.failover.migration import obstacle
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.remote import RemoteCalls

@@ -21,8 +21,8 @@ from mdcluster.core.rules.forecast.facts import FACTS_EXPIRE_MS, NodeFacts, Situ
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.loop import Runtime
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.status.views import array_states
-from mdcluster.write_gate import boottime_ms
 
 TICK_S: Final = 2.0
 _SHORT_TICK_S: Final = 0.2

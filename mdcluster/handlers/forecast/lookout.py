@@ -17,7 +17,7 @@ from mdcluster.core.model.failover import Group, Mode
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.failover.groups import group_of, is_candidate
+from mdcluster.core.rules.failover.lifecycle import group_of, is_candidate
 from mdcluster.core.rules.forecast.facts import Situation
 from mdcluster.core.rules.forecast.forecast import planned_move, why_quorum_needs
 from mdcluster.core.rules.forecast.outcomes import Cause, Loss, LossKind, Obstacle, Outcome, Verdict

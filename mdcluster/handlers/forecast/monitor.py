@@ -31,12 +31,12 @@ from mdcluster.errors import RequestError
 from mdcluster.handlers.forecast.exchange import FactExchange
 from mdcluster.handlers.forecast.probation import Probation
 from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.scheduler import after_rush
 from mdcluster.scheduling.tasks import every
 from mdcluster.status.forecast import risks, situations, table
 from mdcluster.status.forecast.words import Words
 from mdcluster.status.health import PROBLEMS_MAX
-from mdcluster.write_gate import boottime_ms
 
 log = logging.getLogger(__name__)
 

@@ -40,7 +40,7 @@ from mdcluster.md.salvage import has_poison, salvage
 from mdcluster.metadata.bitmap import union
 from mdcluster.metadata.bitmap_slot import has_header, strip_header
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 
 _LOG = logging.getLogger(__name__)
 _PARALLEL_PIECES_MAX = 32

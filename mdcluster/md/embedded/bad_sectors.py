@@ -11,7 +11,7 @@ from mdcluster.md.io.faults import IoPurpose
 from mdcluster.md.raid import Piece
 from mdcluster.md.salvage import PAGE_SECTORS, PartialRead
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 
 REPORT_INTERVAL_MS = 60_000
 """The time between reports of one bad sector, so that repeated reads do not each start a repair."""

@@ -72,7 +72,7 @@ class EmbeddedDriver(WithoutKernel):
     its chunk. `is_only_daemon` returns False if another mdclusterd on this host may lock members.
     """
 
-    serial_holds: Final = False  # whether nodes must take turns to suspend writes
+    serial_suspend: Final = False  # whether nodes must take turns to suspend writes
 
     def __init__(
         self,
@@ -337,7 +337,9 @@ class EmbeddedDriver(WithoutKernel):
                 return f"a write to {member.io.path} has not returned yet"
         return ""
 
-    async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:  # sets in_sync
+    async def mark_in_sync(
+        self, array: ArrayId, devices: Iterable[DeviceId]
+    ) -> None:  # sets in_sync
         for device in devices:
             self._get_array(array).array.members.mark_in_sync(device)
 
@@ -372,7 +374,7 @@ class EmbeddedDriver(WithoutKernel):
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
         self._get_array(array).array.bad_sectors.set_unreadable(unreadable)
 
-    async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
+    async def suspend_range(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         """Suspend writes to [lo, hi), and wait for those in flight unless a failure blocks them."""
         tracker = self._get_array(array).array.writes
         tracker.suspend(lo_sectors, hi_sectors)
@@ -382,7 +384,7 @@ class EmbeddedDriver(WithoutKernel):
     def write_count(self, array: ArrayId) -> int | None:
         return self._get_array(array).array.writes.admitted_count
 
-    async def hold_all(self, array: ArrayId, on: bool) -> None:  # suspends all writes
+    async def suspend_all(self, array: ArrayId, on: bool) -> None:  # suspends all writes
         tracker = self._get_array(array).array.writes
         tracker.all_suspended = on
         tracker.wake_waiters()

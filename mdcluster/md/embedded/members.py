@@ -20,7 +20,7 @@ from mdcluster.md.raid import Copy, Geometry
 from mdcluster.md.results import DriverError, MemberLostError, MemberStatus
 from mdcluster.md.salvage import MEDIUM_ERRORS
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 
 _LOG = logging.getLogger(__name__)
 _T = TypeVar("_T")

@@ -24,7 +24,7 @@ from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.members.disks.access import DiskAccess
 from mdcluster.members.errors import MembersError
 from mdcluster.members.marks import Mark, shows_mark, users_of, write_mark
-from mdcluster.write_gate import boottime_ms
+from mdcluster.scheduling.clock import boottime_ms
 
 MARK_METHOD: Final = "mark_member"
 PARALLEL_CALLS: Final = 16

@@ -197,9 +197,9 @@ class ArrayRecords:
         one.passed_over = passed_over(Copies(one.state))
         self._driver.pass_over(array, one.passed_over)
         await self._driver.pin_reads(array, one.reads_pinned)
-        await self._driver.hold(array, lo_sectors, hi_sectors)
+        await self._driver.suspend_range(array, lo_sectors, hi_sectors)
         self.spared.discard(array)
-        await self._driver.hold_all(array, self.all_suspended)
+        await self._driver.suspend_all(array, self.all_suspended)
 
     async def leave(self, array: ArrayId, *, force: bool) -> bool:
         """Stop the array for good, and return True if every write completed on every member.

@@ -30,10 +30,10 @@ from mdcluster.members.ownership import Ownership
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.runtime.effects.poll_schedule import PollSchedule
 from mdcluster.runtime.health_samples import HealthSampler
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.scheduler import PRIORITIES, Urgency, current_priority
 from mdcluster.scheduling.workers import IoTimeoutError, Workers
 from mdcluster.status.measurements import SuperblockProbe
-from mdcluster.write_gate import boottime_ms
 
 POLL_S: Final = 1.0
 ARRAYS_PER_POLL: Final = 16

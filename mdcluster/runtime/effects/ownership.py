@@ -121,4 +121,4 @@ class OwnershipGuard:
         with logging_errors("suspend all writes", array):
             if self._run.is_running(array):
                 on = self._run.arrays.must_hold(array) or array in self._adopted_elsewhere
-                await self._driver.hold_all(array, on)
+                await self._driver.suspend_all(array, on)

@@ -54,7 +54,7 @@ class SuspensionEffects:
             if self._run.is_running(array) and has_ended():  # The request predates a restart.
                 clean, problem = False, "the array was restarted"
             elif self._run.is_running(array):
-                await self._driver.hold(array, effect.lo_sectors, effect.hi_sectors)
+                await self._driver.suspend_range(array, effect.lo_sectors, effect.hi_sectors)
                 clean = await self._is_clean(array)
                 count = self._driver.write_count(array)
         except EXPECTED_ERRORS as error:

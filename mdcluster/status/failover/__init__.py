@@ -1,6 +1,6 @@
 """Reports on failovers. They read only the replicated state, so all nodes agree.
 
-The source calls a failover a *group*. `groups.py` turns a group into reply data, into the waits
+The source calls a failover a *group*. `reports.py` turns a group into reply data, into the waits
 that `--why` shows, and into descriptions of its changes. `guests.py` does the same for the group's
 guests. `cures.py` rewrites the advice in other messages, because an array with a failover must be
 started and stopped with the failover's commands.

@@ -12,7 +12,7 @@ from mdcluster.core.model.failover import Group
 from mdcluster.core.model.message_parts import parts_of
 from mdcluster.core.model.reasons import Reason
 from mdcluster.core.view import NodeView
-from mdcluster.status.failover.groups import array_names, is_managed
+from mdcluster.status.failover.reports import array_names, is_managed
 
 _STARTS: Final = frozenset({"--activate", "--assemble"})
 _STOPS: Final = frozenset({"--stop", "--deactivate"})

@@ -12,7 +12,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.cluster.witness_votes import target_votes
-from mdcluster.core.rules.failover.groups import change_failover
+from mdcluster.core.rules.failover.lifecycle import change_failover
 from mdcluster.core.rules.forecast.facts import NodeFacts, Situation
 from mdcluster.core.timing import Timing
 from mdcluster.core.view import NodeView

@@ -8,7 +8,7 @@ from mdcluster.control.forecast import first_few, if_any_fails
 from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.rules.forecast.facts import Flaw, Provider, Remedy, Situation, difference_of
 from mdcluster.core.rules.forecast.outcomes import Cause, Loss, LossKind, Obstacle, Outcome, Verdict
 from mdcluster.core.view import NodeView

@@ -55,8 +55,9 @@ from mdcluster.metadata import device
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
 from mdcluster.runtime.journal.store import Store
 from mdcluster.runtime.loop import Runtime
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.witness.disk import QuorumDisk
-from mdcluster.write_gate import WriteGate, WriteGateClosedError, boottime_ms
+from mdcluster.write_gate import WriteGate, WriteGateClosedError
 from tests.cluster.support.faulty_daemon_env import FAULTS_ENV_VAR
 
 _WRITE_ALL = device.DeviceWriter._write_all
@@ -196,10 +197,10 @@ class TracedDriver(EmbeddedDriver):
         await super().begin_sync(array, kind, position_sectors, scrub)
         RECORDER.record("sync", kind=kind.value, position=position_sectors)
 
-    async def hold(self, array, lo_sectors, hi_sectors):
+    async def suspend_range(self, array, lo_sectors, hi_sectors):
         if (RECORDER.directory / "hang-hold").exists():
             raise HungError("md hung while moving a suspended range (injected)")
-        await super().hold(array, lo_sectors, hi_sectors)
+        await super().suspend_range(array, lo_sectors, hi_sectors)
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         RECORDER.record("fail")

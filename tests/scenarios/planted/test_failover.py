@@ -7,8 +7,8 @@ import pytest
 from mdcluster.core.env import Env
 from mdcluster.core.local import services
 from mdcluster.core.local.services import LocalServices
-from mdcluster.core.rules.failover import groups as rules
 from mdcluster.core.rules.failover import guests
+from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.writer.commit.superblock_writes import SuperblockWrites

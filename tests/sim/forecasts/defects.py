@@ -7,7 +7,7 @@ from mdcluster.core.events import SelfChecked
 from mdcluster.core.model.changes import FailMember, MoveFailover, SetDrained, SetFailoverMode
 from mdcluster.core.model.failover import Mode, Readiness, Unfitness
 from mdcluster.core.model.ids import ZERO_VERSION
-from mdcluster.core.rules.failover.groups import is_candidate
+from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.forecast.accesses import Access
 from mdcluster.core.rules.forecast.conditions import checks_of
 from mdcluster.core.rules.forecast.facts import (

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from functools import partial
 from random import Random
 
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.rules.forecast import forecast as forecasting
 from mdcluster.core.rules.forecast.accesses import Access
 from mdcluster.core.rules.forecast.cables import VARIANTS

@@ -39,7 +39,7 @@ STARTED_WITHOUT_HELPER = {
     "mdcluster/fence/reservations/registrations.py:preempted_member": AWAITED,
     "mdcluster/handlers/proposals.py:propose": AWAITED,
     "mdcluster/md/embedded/sync.py:copy_up_to": AWAITED,
-    "mdcluster/md/kernel/driver/holds.py:hold_all": AWAITED,
+    "mdcluster/md/kernel/driver/suspension.py:suspend_all": AWAITED,
     "mdcluster/md/embedded/nbd/server.py:_read_requests": CONNECTION,
     "mdcluster/md/embedded/nbd/server.py:_start_connection": CONNECTION,
     "mdcluster/md/embedded/nbd/server.py:run": AWAITED,

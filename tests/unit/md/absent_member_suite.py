@@ -28,7 +28,7 @@ async def recover(lab, entry):
     await lab.start_sync(SyncKind.RECOVER, 0)
     steps = [await lab.driver.limit_sync(ARRAY, hi) for hi in (SIZE_SECTORS // 2, SIZE_SECTORS)]
     await lab.driver.stop_sync(ARRAY)
-    await lab.driver.take_in(ARRAY, [entry.device])
+    await lab.driver.mark_in_sync(ARRAY, [entry.device])
     return sum(step.copied_sectors for step in steps)
 
 

@@ -87,7 +87,8 @@ class Lab(Protocol):
 
     @property
     def suspend_waits_for_failures(self) -> bool:
-        """Whether `hold` of a range with a failed write waits until that write is unblocked."""
+        """Whether `suspend_range` of a range with a failed write waits until that write is
+        unblocked."""
 
 
 class SectorLab(Lab, Protocol):
@@ -337,7 +338,7 @@ class DriverSuite:
 
     async def test_writes_are_suspended_in_exactly_the_range(self, lab: Lab) -> None:
         await lab.start(array())
-        await lab.driver.hold(ARRAY, 64, 128)
+        await lab.driver.suspend_range(ARRAY, 64, 128)
         assert lab.driver.status(ARRAY).clean
         inside = asyncio.create_task(lab.write(64 * SECTOR, b"i" * BLOCK))
         across = asyncio.create_task(lab.write(120 * SECTOR, b"x" * 2 * BLOCK))
@@ -345,17 +346,17 @@ class DriverSuite:
         await lab.write(136 * SECTOR, b"f" * BLOCK)
         assert await lab.read(64 * SECTOR, BLOCK) == bytes(BLOCK)
         assert not inside.done() and not across.done()
-        await lab.driver.hold(ARRAY, 128, 192)
+        await lab.driver.suspend_range(ARRAY, 128, 192)
         await asyncio.wait_for(inside, TIMEOUT_S)
         assert not across.done()
-        await lab.driver.hold(ARRAY, 128, 128)
+        await lab.driver.suspend_range(ARRAY, 128, 128)
         await asyncio.wait_for(across, TIMEOUT_S)
         assert await lab.read(120 * SECTOR, 2 * BLOCK) == b"x" * 2 * BLOCK
 
     async def test_suspending_all_writes_is_independent_of_the_range(self, lab: Lab) -> None:
         await lab.start(array())
-        await lab.driver.hold(ARRAY, 0, 8)
-        await lab.driver.hold_all(ARRAY, True)
+        await lab.driver.suspend_range(ARRAY, 0, 8)
+        await lab.driver.suspend_all(ARRAY, True)
         write = asyncio.create_task(lab.write(64 * SECTOR, b"i" * BLOCK))
         held = asyncio.create_task(lab.write(0, b"h" * BLOCK))
         if lab.has_error_gates:
@@ -363,19 +364,20 @@ class DriverSuite:
         else:
             assert await lab.read(64 * SECTOR, BLOCK) == bytes(BLOCK)
         assert not write.done()
-        await lab.driver.hold_all(ARRAY, False)
+        await lab.driver.suspend_all(ARRAY, False)
         await asyncio.wait_for(write, TIMEOUT_S)
         assert not held.done()
-        await lab.driver.hold(ARRAY, 0, 0)
+        await lab.driver.suspend_range(ARRAY, 0, 0)
         await asyncio.wait_for(held, TIMEOUT_S)
 
     async def test_suspending_a_failed_write_returns_but_is_not_clean(self, lab: Lab) -> None:
-        """A blocked, failed write may count as drained, so callers of `hold` must check `clean`."""
+        """A blocked, failed write may count as drained, so callers of `suspend_range` must check
+        `clean`."""
         await lab.start(array())
         lab.break_writes(device(1))
         held = asyncio.create_task(lab.write(0, b"b" * BLOCK))
         await lab.wait_for_failure(device(1))
-        hold = asyncio.create_task(lab.driver.hold(ARRAY, 0, SIZE_SECTORS))
+        hold = asyncio.create_task(lab.driver.suspend_range(ARRAY, 0, SIZE_SECTORS))
         if not lab.suspend_waits_for_failures:
             await asyncio.wait_for(asyncio.shield(hold), TIMEOUT_S)
         assert not lab.driver.status(ARRAY).clean
@@ -695,7 +697,7 @@ class DriverSuite:
             step = await lab.driver.limit_sync(ARRAY, hi)
             assert step.planned_sectors == step.copied_sectors > 0
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [fresh.device])
+        await lab.driver.mark_in_sync(ARRAY, [fresh.device])
         assert all(m.in_sync for m in lab.driver.status(ARRAY).members)
         assert first_and_last_copies(lab, state) == (bytes(data), bytes(data))
 
@@ -721,7 +723,7 @@ class DriverSuite:
         await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [fresh.device])
+        await lab.driver.mark_in_sync(ARRAY, [fresh.device])
         await lab.driver.remove(ARRAY, device(1))
         assert lab.data_of(fresh.device) == lab.data_of(device(0))
         assert lab.data_of(fresh.device)[:BLOCK] == b"a" * BLOCK
@@ -744,7 +746,7 @@ class DriverSuite:
         await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [fresh.device])
+        await lab.driver.mark_in_sync(ARRAY, [fresh.device])
         assert lab.data_of(fresh.device) == lab.data_of(device(0)) == bytes(len(other))
         assert lab.data_of(device(1)) == other
 
@@ -784,7 +786,7 @@ class DriverSuite:
         await lab.start_sync(SyncKind.RECOVER, SIZE_SECTORS // 2)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [fresh.device])
+        await lab.driver.mark_in_sync(ARRAY, [fresh.device])
         state = replace(state, members=(fresh, *state.members[1:]))
         assert first_and_last_copies(lab, state) == (bytes(data), bytes(data))
         assert await lab.read(0, len(data)) == bytes(data)
@@ -794,7 +796,8 @@ class DriverSuite:
     async def test_a_replacement_recovers_while_the_old_member_stays_in_sync(
         self, lab: Lab, level: int, disks: int
     ) -> None:
-        """Both members get writes, and the old member stays in sync until `take_in` of the new."""
+        """Both members get writes, and the old member stays in sync until `mark_in_sync` of the
+        new."""
         state = array(level, disks)
         await lab.start(state)
         length = geometry_of(state).array_sectors * SECTOR
@@ -819,7 +822,7 @@ class DriverSuite:
         assert lab.data_of(device(0)) == lab.data_of(new.device)
         old = next(m for m in lab.driver.status(ARRAY).members if m.device == device(0))
         assert old.in_sync and not old.faulty
-        await lab.driver.take_in(ARRAY, [new.device])
+        await lab.driver.mark_in_sync(ARRAY, [new.device])
         await fail_and_remove(lab, device(0))
         before = lab.data_of(device(0))
         data[:BLOCK] = b"m" * BLOCK
@@ -843,7 +846,7 @@ class DriverSuite:
         await lab.driver.stop_sync(ARRAY)
         data[-BLOCK:] = b"l" * BLOCK
         await lab.write(len(data) - BLOCK, b"l" * BLOCK)
-        await lab.driver.take_in(ARRAY, [spare.device, new.device])
+        await lab.driver.mark_in_sync(ARRAY, [spare.device, new.device])
         await fail_and_remove(lab, device(0))
         assert lab.data_of(spare.device) == lab.data_of(new.device) == bytes(data)
         assert all(m.in_sync for m in lab.driver.status(ARRAY).members)
@@ -860,7 +863,7 @@ class DriverSuite:
         await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [new.device])
+        await lab.driver.mark_in_sync(ARRAY, [new.device])
         assert lab.data_of(new.device) == lab.data_of(device(1))
         assert all(m.in_sync for m in lab.driver.status(ARRAY).members)
 
@@ -878,7 +881,7 @@ class DriverSuite:
             await lab.start_sync(kind, start)
             await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
             await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [back.device])
+        await lab.driver.mark_in_sync(ARRAY, [back.device])
         assert first_and_last_copies(lab, state) == (data, data)
 
     async def test_re_add_copies_only_what_was_missed(self, lab: Lab) -> None:
@@ -896,7 +899,7 @@ class DriverSuite:
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
         assert step.copied_sectors == CHUNK_SECTORS
-        await lab.driver.take_in(ARRAY, [device(1)])
+        await lab.driver.mark_in_sync(ARRAY, [device(1)])
         assert lab.data_of(device(0)) == lab.data_of(device(1))
 
     @pytest.mark.parametrize(("level", "disks"), SHAPE_CASES)
@@ -919,7 +922,7 @@ class DriverSuite:
             step = await lab.driver.limit_sync(ARRAY, eighth * SIZE_SECTORS // 8)
             assert step.copied_sectors == step.planned_sectors
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [back.device])
+        await lab.driver.mark_in_sync(ARRAY, [back.device])
         assert first_and_last_copies(lab, state) == (data, data)
         assert all(m.in_sync for m in lab.driver.status(ARRAY).members)
 
@@ -946,7 +949,7 @@ class DriverSuite:
             assert (step.position_sectors, step.copied_sectors) == (hi, step.planned_sectors)
         await lab.driver.stop_sync(ARRAY)
         if kind is SyncKind.RECOVER:
-            await lab.driver.take_in(ARRAY, [device(1)])
+            await lab.driver.mark_in_sync(ARRAY, [device(1)])
         assert lab.data_of(device(1)) == data
 
     async def test_raid_disks_grows_and_shrinks(self, lab: Lab) -> None:
@@ -963,7 +966,7 @@ class DriverSuite:
         with pytest.raises(DriverError):
             await lab.driver.set_raid_disks(ARRAY, 4)  # A sync is running.
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [fresh.device])
+        await lab.driver.mark_in_sync(ARRAY, [fresh.device])
         with pytest.raises(DriverError):
             await lab.driver.set_raid_disks(ARRAY, 2)  # Three members are in use.
         await fail_and_remove(lab, device(0))
@@ -992,7 +995,7 @@ class DriverSuite:
         await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [fresh.device])
+        await lab.driver.mark_in_sync(ARRAY, [fresh.device])
         await lab.write(0, b"a" * BLOCK)
         assert lab.data_of(fresh.device) == lab.data_of(device(0))
         assert lab.failures() == []
@@ -1070,7 +1073,7 @@ class DriverSuite:
         await lab.start_sync(SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, size_sectors)
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [device(0)])
+        await lab.driver.mark_in_sync(ARRAY, [device(0)])
 
     async def _resync(self, lab: Lab, lo_sectors: int) -> None:
         """Resync from `lo_sectors` to the end. Set the bits first, as the core does."""
@@ -1157,7 +1160,7 @@ class DriverSuite:
         with pytest.raises(DriverError):
             await lab.driver.remove(ARRAY, device(0))
         with pytest.raises(DriverError):
-            await lab.driver.take_in(ARRAY, [device(7)])
+            await lab.driver.mark_in_sync(ARRAY, [device(7)])
         with pytest.raises(DriverError):
             await lab.driver.fail(ARRAY, device(7))
         with pytest.raises(DriverError):

@@ -110,7 +110,7 @@ class NoBitmapSuite:
         await lab.driver.limit_sync(ARRAY, HALF)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         await lab.driver.stop_sync(ARRAY)
-        await lab.driver.take_in(ARRAY, [device(2)])
+        await lab.driver.mark_in_sync(ARRAY, [device(2)])
         assert lab.data_of(device(2)) == data
 
     @LEVELS

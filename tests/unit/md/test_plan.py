@@ -134,7 +134,7 @@ class FakeDriver:
         in_sync = member.state is MemberState.IN_SYNC
         self._put(MemberStatus(member.device, member.role, in_sync, False, False, 0))
 
-    async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
+    async def mark_in_sync(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         for one in devices:
             status = self._status_of(one)
             assert not status.faulty and status.role >= 0

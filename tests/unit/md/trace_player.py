@@ -191,7 +191,7 @@ class Player:
         await self.bench.driver.add(ARRAY, entry, self.bench.path(entry.device))
 
     async def _do_take_in(self, *numbers: str) -> None:
-        await self.bench.driver.take_in(ARRAY, [device(int(number)) for number in numbers])
+        await self.bench.driver.mark_in_sync(ARRAY, [device(int(number)) for number in numbers])
 
     async def _do_raid_disks(self, count: str) -> None:
         await self.bench.driver.set_raid_disks(ARRAY, int(count))
@@ -201,10 +201,12 @@ class Player:
         await self.bench.driver.set_size(ARRAY, *sizes)
 
     async def _do_hold(self, lo: str, hi: str) -> None:
-        await self.bench.driver.hold(ARRAY, int(lo) * BLOCK_SECTORS, int(hi) * BLOCK_SECTORS)
+        await self.bench.driver.suspend_range(
+            ARRAY, int(lo) * BLOCK_SECTORS, int(hi) * BLOCK_SECTORS
+        )
 
     async def _do_hold_all(self, on: str) -> None:
-        await self.bench.driver.hold_all(ARRAY, on == "on")
+        await self.bench.driver.suspend_all(ARRAY, on == "on")
 
     async def _do_pin(self, on: str) -> None:
         await self.bench.driver.pin_reads(ARRAY, on == "on")

@@ -19,7 +19,7 @@ from mdcluster.core.model.failover import Cause, FailoverConfig, Mode, Services,
 from mdcluster.core.model.features import required_level
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules.failover import retries as policy
-from mdcluster.core.rules.failover.groups import change_failover
+from mdcluster.core.rules.failover.lifecycle import change_failover
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.failover.model.mount_warnings import mount_warnings
@@ -32,7 +32,7 @@ from mdcluster.metrics.snapshot import metric_families
 from mdcluster.requests.failover import arrays_to_search, new_config
 from mdcluster.status import views
 from mdcluster.status.failover.cures import adapt_wait
-from mdcluster.status.failover.groups import infos
+from mdcluster.status.failover.reports import infos
 from mdcluster.status.health import HealthAssessment
 from mdcluster.status.request_options import request_options
 from mdcluster.status.speed import SyncSpeeds

@@ -13,7 +13,7 @@ from mdcluster.daemon import main
 from mdcluster.md.kernel.driver.driver import KernelDriver
 
 NO_SUSPEND_FLAG = Path("/run/lab/no-holds")
-_REAL_SUSPEND = KernelDriver.hold
+_REAL_SUSPEND = KernelDriver.suspend_range
 
 
 async def suspend_unless_disabled(
@@ -25,5 +25,5 @@ async def suspend_unless_disabled(
 
 
 if __name__ == "__main__":
-    setattr(KernelDriver, "hold", suspend_unless_disabled)  # noqa: B010
+    setattr(KernelDriver, "suspend_range", suspend_unless_disabled)  # noqa: B010
     sys.exit(main.main())

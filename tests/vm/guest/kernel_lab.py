@@ -336,8 +336,8 @@ class KernelLab(DriverLab[KernelDriver]):
                 with suppress(DriverError):  # The driver refuses to fail the last good member.
                     await self.driver.fail(ARRAY, member.device)
                 await self.driver.unblock(ARRAY, member.device)
-        await self.driver.hold(ARRAY, 0, 0)
-        await self.driver.hold_all(ARRAY, False)
+        await self.driver.suspend_range(ARRAY, 0, 0)
+        await self.driver.suspend_all(ARRAY, False)
         await self.driver.activate(ARRAY)
 
 

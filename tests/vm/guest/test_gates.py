@@ -137,7 +137,7 @@ async def fail_inherited_member(lab, state, number):
 async def resume_writes(lab):
     await lab.driver.stop_sync(ARRAY)
     await lab.driver.activate(ARRAY)
-    await lab.driver.hold(ARRAY, 0, 0)
+    await lab.driver.suspend_range(ARRAY, 0, 0)
 
 
 async def buffered_read():
@@ -350,11 +350,11 @@ async def test_read_ahead_outlasts_a_disk_that_cannot_be_opened(scsi, lab, offli
     await started(lab, array())
     await fail_and_remove(lab, member(0).device)
     state = Path(f"/sys/block/{Path(scsi.path).name}/device/state")
-    await lab.driver.hold_all(ARRAY, True)
+    await lab.driver.suspend_all(ARRAY, True)
     state.write_text("offline\n" if offline == "before" else "running\n")
     reading = await assert_blocks(buffered_read())
     state.write_text("offline\n")
-    resuming = asyncio.create_task(lab.driver.hold_all(ARRAY, False))
+    resuming = asyncio.create_task(lab.driver.suspend_all(ARRAY, False))
     await wait_until(lab.driver.unreachable)
     await until_cpu_idles()
     state.write_text("running\n")
@@ -412,15 +412,15 @@ async def test_an_unreachable_last_copy_can_give_errors_instead(bench):
 
 async def test_a_node_without_a_lease_neither_reads_nor_writes(lab):
     await started(lab, array())
-    await lab.driver.hold_all(ARRAY, True)
+    await lab.driver.suspend_all(ARRAY, True)
     reading, writing = (
         await assert_blocks(lab.read(0, BLOCK)),
         await assert_blocks(lab.write(BLOCK, DATA)),
     )
-    await lab.driver.hold_all(ARRAY, False)
+    await lab.driver.suspend_all(ARRAY, False)
     assert await reading == OLD
     await writing
-    await lab.driver.hold_all(ARRAY, True)
+    await lab.driver.suspend_all(ARRAY, True)
     assert await lab.driver.stop(ARRAY)
 
 
@@ -467,7 +467,7 @@ async def test_no_write_misses_a_member_that_is_slow_to_get_its_gate(lab, monkey
     state = await started(lab, array())
     async with daemon_down(lab, state):
         lab.policy = policy
-    await lab.driver.hold(ARRAY, 0, 0)
+    await lab.driver.suspend_range(ARRAY, 0, 0)
     with monkeypatch.context() as broken:
         broken.setattr(GateDevice, "load_table", Mock(side_effect=DriverError("no memory")))
         activating = asyncio.create_task(lab.driver.activate(ARRAY))

@@ -72,7 +72,7 @@ async def fail_writes_during_suspend(
     """Fail 8 writes on member 1 while a move of the suspended range waits. Return their tasks."""
     lab.disks.hang(1)
     writes = await start_hanging_writes(lab, offset_bytes)
-    hold = asyncio.create_task(lab.driver.hold(ARRAY, 1024, 2048))
+    hold = asyncio.create_task(lab.driver.suspend_range(ARRAY, 1024, 2048))
     await wait_until(lambda: is_in_kernel_function("mddev_suspend"))
     lab.disks.fail_hung_writes()
     return hold, writes
@@ -199,7 +199,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await write
         await inherit_with_new_driver(lab, state, "md_data")
         await lab.driver.activate(ARRAY)
-        await lab.driver.hold(ARRAY, 0, 0)
+        await lab.driver.suspend_range(ARRAY, 0, 0)
         await lab.write(0, DATA)
         await lab.driver.remove(ARRAY, broken)
         assert len(lab.driver.status(ARRAY).members) == 1
@@ -216,7 +216,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         sh("dmsetup", "message", MULTIPATH, "0", f"fail_path {multipath.path}")
         write = asyncio.create_task(lab.write(0, DATA))
         await wait_until(lambda: driver._arrays[ARRAY].array.md.dir.has_io_in_flight)
-        hold = asyncio.create_task(driver.hold(ARRAY, 1024, 2048))
+        hold = asyncio.create_task(driver.suspend_range(ARRAY, 1024, 2048))
         await asyncio.sleep(5)
         assert not hold.done()
         sh("dmsetup", "message", MULTIPATH, "0", f"reinstate_path {multipath.path}")
@@ -264,8 +264,8 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         attach(lab.path(spare.device))
         await inherit_with_new_driver(lab, array(), "md_data")
         assert len(lab.driver.status(ARRAY).members) == 2
-        await lab.driver.hold_all(ARRAY, False)
-        await lab.driver.hold(ARRAY, 0, 0)
+        await lab.driver.suspend_all(ARRAY, False)
+        await lab.driver.suspend_range(ARRAY, 0, 0)
         await lab.driver.activate(ARRAY)
         await lab.driver.add(ARRAY, spare, lab.path(spare.device))
 
@@ -418,7 +418,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await wait_until(lambda: is_in_kernel_function("md_write_start"))
         await inherit_with_new_driver(lab, array(level=level), "md_data")
         with pytest.raises(DriverError, match="wait until the array is activated"):
-            await lab.driver.hold(ARRAY, 1024, 2048)
+            await lab.driver.suspend_range(ARRAY, 1024, 2048)
         assert not writing.done()
         await lab.driver.activate(ARRAY)
         await writing
@@ -442,7 +442,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.driver.add(ARRAY, spare, lab.path(spare.device))
         assert not writing.done()
         await lab.driver.activate(ARRAY)
-        await lab.driver.hold(ARRAY, 0, 0)
+        await lab.driver.suspend_range(ARRAY, 0, 0)
         await writing
 
     async def test_a_new_daemon_changes_the_shape_of_an_array_that_nobody_has_written_to(
@@ -536,7 +536,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_an_interrupted_growth_gets_its_bits(self, lab, monkeypatch, level):
         half, large = SIZE_SECTORS // 2, array(level=level)
         await lab.start(replace(large, size_sectors=half))
-        await lab.driver.hold(ARRAY, 0, geometry_of(large).array_sectors_of(half))
+        await lab.driver.suspend_range(ARRAY, 0, geometry_of(large).array_sectors_of(half))
         with monkeypatch.context() as killed:
             killed.setattr(LocalBitmapSlot, "restore_resync_bits", lambda _: None)
             await lab.driver.set_size(ARRAY, SIZE_SECTORS, half)
@@ -545,7 +545,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.driver.set_size(ARRAY, SIZE_SECTORS, half)
         await lab.driver.set_size(ARRAY, SIZE_SECTORS, SIZE_SECTORS)
         await lab.driver.activate(ARRAY)
-        await lab.driver.hold(ARRAY, 0, 0)
+        await lab.driver.suspend_range(ARRAY, 0, 0)
         end, slot = geometry_of(large).array_sectors, lab.driver._arrays[ARRAY].array.bitmap.slot
         await lab.write(end * SECTOR - BLOCK, DATA)
         assert list(slot.dirty_ranges(0, end)) == [(end // 2, end)]
@@ -598,7 +598,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await driver.activate(ARRAY)
         await asyncio.gather(*writes)
         await asyncio.gather(hold, return_exceptions=True)
-        assert kept_turn == (driver.serial_holds or lab.has_error_gates)
+        assert kept_turn == (driver.serial_suspend or lab.has_error_gates)
         assert await lab.read(0, 8 * BLOCK) == 8 * DATA
 
     @pytest.mark.parametrize("level", [1, 10])
@@ -720,7 +720,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         assert lab.data_of(last)[:BLOCK] == DATA
 
     @pytest.mark.parametrize("level", [1, 10])
-    @pytest.mark.parametrize("what", ["start_sync", "take_in", "remove", "pin_reads"])
+    @pytest.mark.parametrize("what", ["start_sync", "mark_in_sync", "remove", "pin_reads"])
     async def test_a_write_that_fails_while_md_is_changed(
         self, lab: KernelLab, level: int, what: str
     ) -> None:
@@ -730,7 +730,7 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         fresh = member(4, MemberState.RECOVERING, role=0)
         changes: dict[str, Callable[[], Awaitable[None]]] = {
             "start_sync": lambda: lab.start_sync(SyncKind.RECOVER, 0),
-            "take_in": lambda: driver.take_in(ARRAY, [fresh.device]),
+            "mark_in_sync": lambda: driver.mark_in_sync(ARRAY, [fresh.device]),
             "remove": lambda: driver.remove(ARRAY, old),
             "pin_reads": lambda: driver.pin_reads(ARRAY, False),
         }
@@ -764,8 +764,8 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await change
         found = {m.device: m.in_sync for m in driver.status(ARRAY).members}
         assert found.pop(broken) is False
-        gone = {"take_in": {old}, "remove": {old}}.get(what, set())
-        new = {fresh.device} if what == "take_in" else set()
+        gone = {"mark_in_sync": {old}, "remove": {old}}.get(what, set())
+        new = {fresh.device} if what == "mark_in_sync" else set()
         rest = {member(number).device for number in range(3)} - gone | new
         assert found == dict.fromkeys(rest, True)
 

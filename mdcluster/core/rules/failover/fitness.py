@@ -13,7 +13,7 @@ from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import Group, Mode, Stage
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules.failover.groups import is_candidate
+from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.geometry import survives_without
 
 

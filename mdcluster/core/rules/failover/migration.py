@@ -47,7 +47,7 @@ from mdcluster.core.model.failover import (
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.rules.failover import guests
 from mdcluster.core.rules.failover import retries as policy
-from mdcluster.core.rules.failover.groups import clipped, is_candidate
+from mdcluster.core.rules.failover.lifecycle import clipped, is_candidate
 from mdcluster.core.rules.failover.remembered import without_failed_start
 
 PATIENCE: Final = 30

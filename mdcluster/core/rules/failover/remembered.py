@@ -14,7 +14,7 @@ from mdcluster.core.model.changes import ClearFailures, RecordFence
 from mdcluster.core.model.cluster import ClusterState, FailedFence
 from mdcluster.core.model.failover import Failure, Group
 from mdcluster.core.model.reasons import Reason
-from mdcluster.core.rules.failover.groups import clipped, unknown_node
+from mdcluster.core.rules.failover.lifecycle import clipped, unknown_node
 
 DETAILED_STARTS_MAX: Final = 4
 """A group keeps the details of only this many failed starts, so that the cluster entry stays small.

@@ -11,8 +11,14 @@ from mdcluster.core.model.failover import Cause, Group, Mode, ServiceState, Serv
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.cluster.votes import is_host_quorum
-from mdcluster.core.rules.failover.groups import Arrays, clipped, is_candidate, revised, with_config
 from mdcluster.core.rules.failover.guests import with_reported_guests
+from mdcluster.core.rules.failover.lifecycle import (
+    Arrays,
+    clipped,
+    is_candidate,
+    revised,
+    with_config,
+)
 from mdcluster.core.timing import Timing
 
 TRIES_MAX: Final = 32

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.cluster import fence_waits as waits
-from mdcluster.core.rules.failover.groups import takeover_delay_ms
+from mdcluster.core.rules.failover.lifecycle import takeover_delay_ms
 from mdcluster.core.rules.forecast.cables import VARIANTS
 from mdcluster.core.rules.forecast.facts import FenceMethod, Flaw, Provider
 from mdcluster.core.rules.forecast.index import Index

@@ -20,7 +20,7 @@ from functools import cached_property
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules.failover.groups import is_candidate
+from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.forecast import cables, copies, queues, quorum
 from mdcluster.core.rules.forecast.facts import Situation, difference_of
 from mdcluster.core.rules.forecast.fences import Fences, released_ms

@@ -10,7 +10,7 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules.cluster.fence_waits import silence_before_term_ms
 from mdcluster.core.rules.cluster.votes import is_host_quorum
 from mdcluster.core.rules.failover.fitness import Condition
-from mdcluster.core.rules.failover.groups import takeover_delay_ms
+from mdcluster.core.rules.failover.lifecycle import takeover_delay_ms
 from mdcluster.core.rules.failover.retries import may_fall_silent
 from mdcluster.core.rules.forecast import copies
 from mdcluster.core.rules.forecast.conditions import condition_in_tie

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId, Incarnation
-from mdcluster.core.rules.failover import groups as rules
+from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.fitness import has_doubts
 from mdcluster.core.rules.forecast import copies

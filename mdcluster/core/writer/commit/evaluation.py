@@ -61,7 +61,7 @@ from mdcluster.core.rules.cluster.voters import (
 from mdcluster.core.rules.cluster.votes import is_quorum
 from mdcluster.core.rules.creation import why_not_erase
 from mdcluster.core.rules.exclusive import start_refusal
-from mdcluster.core.rules.failover import groups, remembered
+from mdcluster.core.rules.failover import lifecycle, remembered
 from mdcluster.core.rules.forks import resolves_fork
 from mdcluster.core.rules.placement import is_only_node_started
 from mdcluster.core.rules.policy import Policy, policy_of
@@ -147,8 +147,10 @@ class ProposalEvaluator:
             return None
         committed = committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(committed, ClusterState)
-        refusal = groups.command_refusal(committed, state, proposal.change)
-        return refusal or groups.command_refusal(self._stable_state.cluster, state, proposal.change)
+        refusal = lifecycle.command_refusal(committed, state, proposal.change)
+        return refusal or lifecycle.command_refusal(
+            self._stable_state.cluster, state, proposal.change
+        )
 
     def _with_setting(self, cluster: ClusterState, change: _Setting) -> ClusterState | Refused:
         if isinstance(change, SetSyncBudget):
@@ -158,7 +160,7 @@ class ProposalEvaluator:
             result = remembered.change_failures(cluster, change)
         else:
             arrays = {state.uuid: state for state in self.other_arrays(CLUSTER_KEY)}
-            result = self._joining_refusal(cluster, change) or groups.change_failover(
+            result = self._joining_refusal(cluster, change) or lifecycle.change_failover(
                 cluster, change, arrays
             )
         return Refused(result) if isinstance(result, Reason) else result
@@ -166,7 +168,7 @@ class ProposalEvaluator:
     def _joining_refusal(self, cluster: ClusterState, change: _Setting) -> Reason | None:
         """Keep an array out of a running failover while the owner may be about to lose it."""
         arrays = change.config.services.arrays if isinstance(change, SetFailover) else ()
-        group = groups.group_of(cluster, arrays[0]) if arrays else None
+        group = lifecycle.group_of(cluster, arrays[0]) if arrays else None
         if not (group and group.ownership):
             return None
         for pipeline in map(self._pipelines().get, sorted({*arrays} - {*group.arrays})):

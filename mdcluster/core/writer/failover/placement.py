@@ -17,7 +17,7 @@ from mdcluster.core.model.changes import StartArray, StopArray
 from mdcluster.core.model.failover import Cause, Group
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.model.reasons import ReplyState
-from mdcluster.core.rules.failover.groups import best_node, is_readonly, join_epoch_of
+from mdcluster.core.rules.failover.lifecycle import best_node, is_readonly, join_epoch_of
 from mdcluster.core.writer.commit.commits import Commits
 from mdcluster.core.writer.commit.pipeline import FailoverProposal
 

@@ -206,9 +206,9 @@ class Arrays:
         watcher.start()
         if committed := self._commits_before_start.pop(array, None):
             running.drop_stale_marks_soon(committed)  # md marks each bit that it finds at a start.
-        await running.holds.apply_gate_pause()
+        await running.suspension.apply_gate_pause()
         if self._read_leases.get(array) == 0:
-            await running.holds.block_reads()
+            await running.suspension.block_reads()
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         self._read_leases[array] = until_ms
@@ -216,7 +216,7 @@ class Arrays:
             if until_ms:
                 running.array.reads.blocked = False
             else:
-                await running.holds.block_reads()
+                await running.suspension.block_reads()
 
     def committed(self, state: ArrayState) -> None:
         self._commits_before_start.pop(state.uuid, None)
@@ -237,7 +237,7 @@ class Arrays:
     async def close(self) -> None:
         """Stop managing the arrays, which keep running. On a spectator, reads fail from now on."""
         leased = [one for array, one in self.running.items() if array in self._read_leases]
-        await asyncio.gather(*(one.holds.try_block_reads() for one in leased))
+        await asyncio.gather(*(one.suspension.try_block_reads() for one in leased))
         for running in [*self.running.values()]:
             running.array.stale_marks.hand_over()
             self.forget(running)

@@ -53,7 +53,7 @@ class KernelDriver:
         self._arrays = Arrays(threads, self._gates, takeover_dir, sysfs_root)
 
     @property
-    def serial_holds(self) -> bool:  # whether nodes must take turns to move a suspended range
+    def serial_suspend(self) -> bool:  # whether nodes must take turns to move a suspended range
         """Whether nodes must move their suspended ranges one at a time. Before Linux 6.7, a move
         drains I/O under md's lock, and a write error meanwhile hangs md (suspend_lo_store)."""
         return kernel_version() < (6, 7)
@@ -176,7 +176,7 @@ class KernelDriver:
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
         return await self._arrays[array].members.why_not_change(reshape=reshape)
 
-    async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
+    async def mark_in_sync(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         devices = tuple(devices)
         await self._call(array, lambda it: it.roles.mark_in_sync(devices))
 
@@ -190,14 +190,14 @@ class KernelDriver:
         await self._call(array, lambda it: it.bad_blocks.set_unreadable(unreadable))
         self._arrays.wake_watcher(array)  # md announces nothing if it gets no new entry.
 
-    async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        await self._arrays[array].holds.hold(lo_sectors, hi_sectors)
+    async def suspend_range(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
+        await self._arrays[array].suspension.suspend_range(lo_sectors, hi_sectors)
 
     def write_count(self, array: ArrayId) -> int | None:
         return self._arrays[array].array.md.dir.write_count
 
-    async def hold_all(self, array: ArrayId, on: bool) -> None:
-        await self._arrays[array].holds.hold_all(on)
+    async def suspend_all(self, array: ArrayId, on: bool) -> None:
+        await self._arrays[array].suspension.suspend_all(on)
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
         target = self._arrays[array].array

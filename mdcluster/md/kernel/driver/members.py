@@ -16,8 +16,8 @@ from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.driver.calls import Calls, log
-from mdcluster.md.kernel.driver.holds import Holds
 from mdcluster.md.kernel.driver.read_redirects import ReadRedirects
+from mdcluster.md.kernel.driver.suspension import Suspension
 from mdcluster.md.kernel.driver.syncs import Syncs
 from mdcluster.md.kernel.parts.admission import WritesBlockedError
 
@@ -28,7 +28,7 @@ REATTACH_DEADLINE_MS: Final = 60_000
 class Members:
     _array: KernelArray
     _calls: Calls
-    _holds: Holds
+    _suspension: Suspension
     _syncs: Syncs
     _committed: ArrayState | None = None
     _growth_from_sectors: int | None = None  # A resync from here on concerns only new space.
@@ -144,7 +144,7 @@ class Members:
     async def activate(self) -> None:
         """Unblock writes. First start any suspension that a member failure has delayed."""
         self._array.table.inherited_suspension = False
-        self._holds.suspend_in_background()
+        self._suspension.suspend_in_background()
         await self._calls.run(self._array.admission.activate)
         for member in self._array.roles.replaced_members():
             with suppress(WritesBlockedError):  # The next `activate` tries again.
@@ -171,7 +171,7 @@ class Members:
     @property
     def _may_reattach(self) -> bool:
         is_writable = self._array.admission.writes_allowed and not self._array.md.rejects_writes
-        is_held = self._array.table.has_path_outage or self._holds.paused
+        is_held = self._array.table.has_path_outage or self._suspension.paused
         return is_writable and not (is_held or self._redirects.gates)
 
     async def uncover_data(self) -> None:

@@ -13,8 +13,8 @@ from mdcluster.md.io.counters import disk_counters
 from mdcluster.md.kernel.array import CLOSE_RETRY_S, CLOSE_WAIT_S, KernelArray
 from mdcluster.md.kernel.device.block_size import block_bytes_of
 from mdcluster.md.kernel.driver.calls import Calls, Threads, log
-from mdcluster.md.kernel.driver.holds import Holds
 from mdcluster.md.kernel.driver.members import Members
+from mdcluster.md.kernel.driver.suspension import Suspension
 from mdcluster.md.kernel.driver.syncs import Syncs
 from mdcluster.md.kernel.linux.openers import find_opener
 from mdcluster.scheduling.tasks import start_monitor
@@ -35,9 +35,9 @@ class RunningArray:
     def __init__(self, array: KernelArray, threads: Threads) -> None:
         self.array = array
         self.calls = Calls(array, threads, self._stop_awaits_copy)
-        self.holds = Holds(array, self.calls)
+        self.suspension = Suspension(array, self.calls)
         self.syncs = Syncs(array, self.calls)
-        self.members = Members(array, self.calls, self.holds, self.syncs)
+        self.members = Members(array, self.calls, self.suspension, self.syncs)
         self._marks_task: asyncio.Task[None] | None = None
         self._marks_delay_s = MARKS_DELAY_S
 
@@ -94,7 +94,7 @@ class RunningArray:
         """Stop the array. `force` suspends new writes, drains those in flight, and then fails all
         I/O if this kernel allows that. The array stops once its users have closed it."""
         if force and not self.array.md.was_stopped_by_others:
-            await self.holds.suspend_for_stop()
+            await self.suspension.suspend_for_stop()
         retry_s = STOP_RETRY_S
         stop = partial(self._stop, 0 if force else self._close_wait_s)
         io_fails = self.array.md.read_only or self.array.md.rejects_writes
@@ -105,23 +105,26 @@ class RunningArray:
                 if not force:
                     raise
                 if retry_s == STOP_RETRY_S:
-                    await self.holds.try_block_reads()
+                    await self.suspension.try_block_reads()
                     log.warning(
                         "%s; its I/O fails or waits, and it will be stopped once it is closed",
                         error,
                     )
-                io_fails = io_fails or await self.holds.fail_all_io()
+                io_fails = io_fails or await self.suspension.fail_all_io()
                 await asyncio.sleep(retry_s)  # Back off, because the kernel logs each attempt.
                 retry_s = doubled(retry_s, STOP_RETRY_MAX_S)
 
     def _stop(self, timeout_s: float) -> bool:
         """Stop the array. If unused, first unpause its error gates so md can write the bitmap."""
-        if self.holds.paused and find_opener(self.array.md.device_path, self.array.md.root) is None:
+        if (
+            self.suspension.paused
+            and find_opener(self.array.md.device_path, self.array.md.root) is None
+        ):
             self.array.pause_gates(False)
         try:
             return self.array.stop(timeout_s)
         except md.ArrayBusyError:
-            self.array.pause_gates(self.holds.paused)
+            self.array.pause_gates(self.suspension.paused)
             raise
 
     def status(self) -> md.ArrayStatus:

@@ -25,7 +25,7 @@ The driver copies in user space (`userspace_copy.py`) where md would go wrong:
 * md overwrites a recovering member even if the source is unreadable (raid1.c, sync_request_write).
   A returning member may have the only copy there, so the driver first tries to read each window.
 * At the end of a replacement, md would drop the old member while other nodes still read it. The
-  driver therefore copies the last sectors itself, and calls `take_in` only after the commit.
+  driver therefore copies the last sectors itself, and calls `mark_in_sync` only after the commit.
 * md aborts a check or repair at a block that has a bad sector on every copy (sync_request_write).
   A raid10 skips that block in silence, even in a resync, so the driver repeats the window.
 * A raid10 cannot pin reads while md syncs it, and would read a distrusted member.

@@ -4,7 +4,7 @@ from mdcluster.core.model.changes import ClearFailures, RecordFence
 from mdcluster.core.model.cluster import ClusterState, FailedFence, Voter
 from mdcluster.core.model.failover import DETAIL_BYTES_MAX, FailoverConfig, Group, Services, Volume
 from mdcluster.core.rules.failover import remembered
-from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped
 
 GROUP = Group(FailoverConfig(Services((Volume("r"),))))
 

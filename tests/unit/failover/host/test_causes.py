@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from mdcluster.core.rules.failover.groups import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.failover.host import causes
 from mdcluster.failover.host.commands import Outcome
 from mdcluster.failover.host.stack import Devices

@@ -12,8 +12,8 @@ from mdcluster.core.writer.reservations import PreemptionTargets
 from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed
 from mdcluster.fence.reservations.commands import ReservationError, key_of
 from mdcluster.fence.reservations.provider import ReservationFence
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.scheduler import PRIORITIES, Job, Urgency
-from mdcluster.write_gate import boottime_ms
 from tests.support.fake_san import Disk, FakeLun, San
 from tests.support.scheduling import one_turn
 from tests.unit.limits import LIMIT_S

@@ -78,7 +78,7 @@ class Host:
         if isinstance(effect, e.SetSuspendedRange):
             held = effect.lo_sectors, effect.hi_sectors
             if self.runs_array:
-                await driver.hold(ARRAY, *held)
+                await driver.suspend_range(ARRAY, *held)
             clean = not self.runs_array or driver.status(ARRAY).clean
             self.holds.on_range_suspended(RangeSuspended(ARRAY, *held, clean, ""))
         elif isinstance(effect, e.StopSync):

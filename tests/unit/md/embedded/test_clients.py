@@ -31,14 +31,14 @@ async def test_zeroing_ends_with_its_client(lab: EmbeddedLab) -> None:
 
 async def test_a_suspended_write_ends_with_its_client(lab: EmbeddedLab) -> None:
     await lab.start(array())
-    await lab.driver.hold_all(ARRAY, True)
+    await lab.driver.suspend_all(ARRAY, True)
     client = await connect(lab)
     write = asyncio.create_task(client.write(0, b"x" * BLOCK))
     await client.read(0, BLOCK)
     await abort_client(client, write)
     for number in (0, 1):
         lab.put(device(number), 0, b"y" * BLOCK)  # The application continues on another node.
-    await lab.driver.hold_all(ARRAY, False)
+    await lab.driver.suspend_all(ARRAY, False)
     await wait_until(lambda: lab.driver.status(ARRAY).openers == 0)
     assert lab.data_of(device(0))[:BLOCK] == lab.data_of(device(1))[:BLOCK] == b"y" * BLOCK
 
@@ -47,7 +47,7 @@ async def test_an_unread_request_ends_with_its_client(lab: EmbeddedLab) -> None:
     """At its request limit, the server stops reading a connection. The kernel's NBD client resends
     the unread request on another connection."""
     await lab.start(array())
-    await lab.driver.hold(ARRAY, 0, 1024)
+    await lab.driver.suspend_range(ARRAY, 0, 1024)
     free = 1024 * SECTOR
     client = await connect(lab, requests_max=65)
     held = [asyncio.create_task(client.write(n * BLOCK, b"x" * BLOCK)) for n in range(64)]
@@ -56,7 +56,7 @@ async def test_an_unread_request_ends_with_its_client(lab: EmbeddedLab) -> None:
     await abort_client(client, *held, unread)
     async with await connect(lab) as other:
         await other.write(free, b"y" * BLOCK)
-        await lab.driver.hold(ARRAY, 0, 0)
+        await lab.driver.suspend_range(ARRAY, 0, 0)
         await wait_until(lambda: lab.driver.status(ARRAY).openers == 1)
         assert await other.read(free, BLOCK) == b"y" * BLOCK
     assert not any(lab.data_of(device(0))[:free])

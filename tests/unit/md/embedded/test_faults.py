@@ -117,9 +117,9 @@ async def test_a_failing_bitmap_write_fails_the_member_and_blocks_the_write(
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     assert "bitmap" in await lab.wait_for_failure(device(1))
     await wait_until(lambda: lab.data_of(device(0))[:1] == b"x")
-    await lab.driver.hold(ARRAY, 0, 8)
+    await lab.driver.suspend_range(ARRAY, 0, 8)
     assert not write.done()
-    await lab.driver.hold(ARRAY, 0, 0)
+    await lab.driver.suspend_range(ARRAY, 0, 0)
     await lab.fail_and_unblock(device(1))
     await asyncio.wait_for(write, TIMEOUT_S)
 
@@ -187,7 +187,7 @@ async def test_an_admitted_write_that_misses_a_removed_member_is_blocked(
     await lab.driver.remove(ARRAY, device(1))
     freeze.thaw()
     await wait_until(lambda: lab.data_of(device(0))[:1] == b"x")
-    await lab.driver.hold(ARRAY, 0, 8)
+    await lab.driver.suspend_range(ARRAY, 0, 8)
     assert not write.done()
     await lab.driver.activate(ARRAY)
     await asyncio.wait_for(write, TIMEOUT_S)
@@ -199,7 +199,7 @@ async def test_suspending_waits_for_a_write_in_flight(lab: EmbeddedLab) -> None:
     await lab.start(array())
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await wait_until_frozen(freeze)
-    hold = asyncio.create_task(lab.driver.hold(ARRAY, 0, SIZE_SECTORS))
+    hold = asyncio.create_task(lab.driver.suspend_range(ARRAY, 0, SIZE_SECTORS))
     await lab.read(BLOCK, BLOCK)
     assert not hold.done() and lab.driver.status(ARRAY).suspend_hi_sectors == SIZE_SECTORS
     freeze.thaw()
@@ -706,7 +706,7 @@ async def test_members_in_use_that_differ_are_made_equal_after_a_recovery(lab: E
     await lab.start_sync(SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     await lab.driver.stop_sync(ARRAY)
-    await lab.driver.take_in(ARRAY, [device(5)])
+    await lab.driver.mark_in_sync(ARRAY, [device(5)])
     assert await lab.driver.stop(ARRAY) is False
     assert lab.slot_of(device(1))[:1] == lab.slot_of(device(5))[:1] == b"\x04"
 
@@ -766,7 +766,7 @@ async def test_a_replaced_faulty_member_does_not_keep_bits(lab: EmbeddedLab) -> 
     await lab.start_sync(SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     await lab.driver.stop_sync(ARRAY)
-    await lab.driver.take_in(ARRAY, [device(4)])
+    await lab.driver.mark_in_sync(ARRAY, [device(4)])
     await lab.write(0, b"x" * BLOCK)
     await lab.driver.stop(ARRAY)
     assert lab.slot_of(device(0)) == lab.slot_of(device(4)) == bytes(4096)
@@ -805,7 +805,7 @@ async def test_the_bit_of_a_torn_write_outlasts_a_recovery(lab):
     await lab.start_sync(SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     await lab.driver.stop_sync(ARRAY)
-    await lab.driver.take_in(ARRAY, [fresh.device])
+    await lab.driver.mark_in_sync(ARRAY, [fresh.device])
     assert not await lab.driver.stop(ARRAY)
     assert any(lab.slot_of(device(2)))
 
@@ -818,7 +818,7 @@ async def test_a_step_that_needs_a_dropped_member_says_so(lab):
     with pytest.raises(MemberLostError):
         await lab.driver.fail(ARRAY, device(1))
     with pytest.raises(MemberLostError):
-        await lab.driver.take_in(ARRAY, [device(0)])
+        await lab.driver.mark_in_sync(ARRAY, [device(0)])
 
 
 @pytest.mark.parametrize("lost", [(), (2,)])

@@ -126,10 +126,10 @@ async def test_fail_replace_and_recover_under_load(
         step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), TIMEOUT_S)
         assert step.planned_sectors == step.copied_sectors
     await lab.driver.stop_sync(ARRAY)
-    await lab.driver.hold(ARRAY, 0, geometry_of(state).array_sectors)
+    await lab.driver.suspend_range(ARRAY, 0, geometry_of(state).array_sectors)
     assert lab.driver.status(ARRAY).clean
-    await lab.driver.take_in(ARRAY, [fresh.device])
-    await lab.driver.hold(ARRAY, 0, 0)
+    await lab.driver.mark_in_sync(ARRAY, [fresh.device])
+    await lab.driver.suspend_range(ARRAY, 0, 0)
     load.stop = True
     await asyncio.wait_for(running, TIMEOUT_S)
     await lab.driver.stop(ARRAY)
@@ -201,7 +201,7 @@ async def recover(lab: EmbeddedLab, fresh: Member, size_sectors: int) -> None:
         step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, hi), TIMEOUT_S)
         assert step.planned_sectors == step.copied_sectors
     await lab.driver.stop_sync(ARRAY)
-    await lab.driver.hold(ARRAY, 0, size_sectors)
+    await lab.driver.suspend_range(ARRAY, 0, size_sectors)
     assert lab.driver.status(ARRAY).clean
-    await lab.driver.take_in(ARRAY, [fresh.device])
-    await lab.driver.hold(ARRAY, 0, 0)
+    await lab.driver.mark_in_sync(ARRAY, [fresh.device])
+    await lab.driver.suspend_range(ARRAY, 0, 0)

@@ -43,11 +43,11 @@ async def test_no_write_before_the_first_activate(lab: EmbeddedLab) -> None:
     assert await lab.read(0, BLOCK) == bytes(BLOCK)
     assert not write.done()
     assert lab.driver.status(ARRAY).clean  # A write that waits for `activate` is not a failure.
-    await lab.driver.hold(ARRAY, 0, 8)
+    await lab.driver.suspend_range(ARRAY, 0, 8)
     await lab.driver.activate(ARRAY)
     assert await lab.read(8 * SECTOR, BLOCK) == bytes(BLOCK)
     assert not write.done()
-    await lab.driver.hold(ARRAY, 0, 0)
+    await lab.driver.suspend_range(ARRAY, 0, 0)
     await asyncio.wait_for(write, TIMEOUT_S)
 
 
@@ -72,9 +72,9 @@ async def test_a_suspension_before_run_applies_to_the_first_write(
         assert not socket.exists()
         writes.append(asyncio.create_task(first_comer()))
         if kind == "all":
-            await lab.driver.hold_all(made, True)
+            await lab.driver.suspend_all(made, True)
         else:
-            await lab.driver.hold(made, 0, 8)
+            await lab.driver.suspend_range(made, 0, 8)
 
     await run_steps(lab.driver, (start_step(lab),), before_run)
     await lab.driver.activate(ARRAY)
@@ -83,8 +83,8 @@ async def test_a_suspension_before_run_applies_to_the_first_write(
     for _ in range(20):
         await backend.read(16 * BLOCK, BLOCK)
     assert not writes[0].done() and lab.data_of(device(0))[:1] == b"\0"
-    await lab.driver.hold(ARRAY, 0, 0)
-    await lab.driver.hold_all(ARRAY, False)
+    await lab.driver.suspend_range(ARRAY, 0, 0)
+    await lab.driver.suspend_all(ARRAY, False)
     await asyncio.wait_for(writes[0], TIMEOUT_S)
     assert lab.data_of(device(0))[:1] == lab.data_of(device(1))[:1] == b"x"
 
@@ -114,7 +114,7 @@ async def test_a_stop_while_a_failure_is_pending_is_refused(lab: EmbeddedLab) ->
 
 async def test_force_cuts_clients_off_and_finishes_what_was_admitted(lab: EmbeddedLab) -> None:
     await lab.start(array())
-    await lab.driver.hold(ARRAY, 1024, 2048)
+    await lab.driver.suspend_range(ARRAY, 1024, 2048)
     client = await NbdClient.connect(lab.folder / "data.sock")
     freeze = lab.freeze()
     lab.add_hook(device(1), freeze, Direction.WRITE, IoPurpose.DATA, times=1)

@@ -64,7 +64,9 @@ async def test_a_failed_trim_waits_until_the_member_is_faulty(lab):
     lab.break_writes(device(1))
     trim = asyncio.create_task(lab.driver.backend(ARRAY).trim(0, BLOCK))
     await lab.wait_for_failure(device(1))
-    await lab.driver.hold(ARRAY, 0, 8)  # `hold` returns once the trim is blocked or finished.
+    await lab.driver.suspend_range(
+        ARRAY, 0, 8
+    )  # `suspend_range` returns once the trim is blocked or finished.
     assert not trim.done()
     await lab.fail_and_unblock(device(1))
     await trim
@@ -74,11 +76,11 @@ async def test_a_failed_trim_waits_until_the_member_is_faulty(lab):
 async def test_a_suspended_trim_ends_with_its_client(lab):
     await lab.start(array())
     await lab.write(0, b"x" * BLOCK)
-    await lab.driver.hold(ARRAY, 0, 8)
+    await lab.driver.suspend_range(ARRAY, 0, 8)
     client = await connect(lab)
     trim = asyncio.create_task(client.trim(0, BLOCK))
     await client.read(0, BLOCK)
     await abort_client(client, trim)
-    await lab.driver.hold(ARRAY, 0, 0)
+    await lab.driver.suspend_range(ARRAY, 0, 0)
     await wait_until(lambda: lab.driver.status(ARRAY).openers == 0)
     assert await lab.read(0, BLOCK) == b"x" * BLOCK

@@ -781,10 +781,10 @@ async def test_writes_wait_for_activation_if_a_daemon_died_with_a_member_detache
     md.set_attribute("suspend_hi", str(SIZE_SECTORS))
     found = inherited_array(md, tmp_path)
     running = RunningArray(found, Threads(TIMEOUT_S * 1000, TIMEOUT_S * 1000))
-    await running.holds.hold(0, 8)
+    await running.suspension.suspend_range(0, 8)
     assert found.md.dir.suspended_sectors == (0, SIZE_SECTORS)
     await running.members.activate()
-    await running.holds.hold(0, 8)
+    await running.suspension.suspend_range(0, 8)
     assert found.md.dir.suspended_sectors == (0, 8)
 
 

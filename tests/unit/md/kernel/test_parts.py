@@ -369,11 +369,11 @@ async def test_a_suspend_that_waits_for_a_disk_is_not_a_hung_md(
 
     monkeypatch.setattr(in_use.ranges, "suspend", lambda _: answers.wait())
     monkeypatch.setattr(MemberTable, "waits_for_devices", property(waits))
-    await running.holds.hold(0, 8)
+    await running.suspension.suspend_range(0, 8)
     answers.clear()
     monkeypatch.setattr(MemberTable, "waits_for_devices", False)
     with pytest.raises(HungError):
-        await running.holds.hold(0, 8)
+        await running.suspension.suspend_range(0, 8)
     answers.set()
 
 
@@ -396,11 +396,11 @@ async def test_a_range_move_blocked_inside_md_does_not_time_out(in_use, monkeypa
     monkeypatch.setattr(BlockedWrites, "md_awaits_failed_writes", within_md)
     monkeypatch.setattr(MemberTable, "waits_for_devices", property(waits_for_devices))
     if within_md:
-        await running.holds.hold(0, 8)
+        await running.suspension.suspend_range(0, 8)
         assert freed.is_set()
     else:
         with pytest.raises(DriverError, match="failure pending"):
-            await running.holds.hold(0, 8)
+            await running.suspension.suspend_range(0, 8)
         freed.set()
 
 
@@ -418,7 +418,7 @@ async def test_other_blocked_arrays_do_not_starve_a_range_move(
     ]
     await wait_until(lambda: running.calls.threads.workers.running_calls == calls)
     monkeypatch.setattr(in_use.ranges, "suspend", lambda _: None)
-    await running.holds.hold(0, 8)
+    await running.suspension.suspend_range(0, 8)
     answers.set()
     await asyncio.gather(*others)
 

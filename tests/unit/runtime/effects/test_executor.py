@@ -330,7 +330,7 @@ async def test_effects_that_resume_writes_are_retried_while_md_is_slow(
 
 
 async def test_an_apply_does_not_wait_for_a_draining_suspension(rig: Rig) -> None:
-    let = rig.block_call("hold")
+    let = rig.block_call("suspend_range")
     effect, applied = apply(2)
     rig.start(SetSuspendedRange(ARRAY, 0, 8), effect)
     await rig.wait_for_events(applied)
@@ -342,15 +342,15 @@ async def test_a_suspension_that_waited_through_a_restart_is_not_applied(rig):
     effect, applied = apply(2)
     rig.start(effect)
     await rig.wait_for_events(applied)
-    let = rig.block_call("hold")
+    let = rig.block_call("suspend_range")
     rig.start(SetSuspendedRange(ARRAY, 0, 8), SetSuspendedRange(ARRAY, 0, 16))
-    await rig.wait_until(lambda: "hold" in rig.driver.calls)
+    await rig.wait_until(lambda: "suspend_range" in rig.driver.calls)
     rig.start(LeaveArray(ARRAY))
     await rig.wait_for_events(ArrayLeft(ARRAY, True))
     rig.driver.running = True
     let.set()
     await rig.wait_for_events(RangeSuspended(ARRAY, 0, 16, False, "the array was restarted"))
-    assert rig.driver.last_args["hold"] == (0, 8)
+    assert rig.driver.last_args["suspend_range"] == (0, 8)
 
 
 async def test_a_suspension_over_a_failed_write_is_not_clean(rig: Rig) -> None:
@@ -368,7 +368,7 @@ async def test_a_suspension_waits_briefly_for_the_raid_thread(rig, busy_looks, c
 
 
 async def test_a_suspension_that_never_returns_is_a_hang(rig: Rig) -> None:
-    rig.driver.errors["hold"] = HungError("md is stuck")
+    rig.driver.errors["suspend_range"] = HungError("md is stuck")
     rig.start(SetSuspendedRange(ARRAY, 0, 8))
     await rig.wait_for_events(RangeSuspended(ARRAY, 0, 8, False, "md is stuck", hung=True))
 
@@ -458,13 +458,13 @@ async def test_suspend_all_is_immediate_and_covers_arrays_started_later(rig: Rig
     let = rig.block_call("apply")
     effect, applied = apply(2)
     rig.start(effect, SuspendAllWrites(True))
-    await rig.wait_until(lambda: "hold_all" in rig.driver.calls)
+    await rig.wait_until(lambda: "suspend_all" in rig.driver.calls)
     assert rig.events == []
     rig.driver.running = False
     let.set()
     await rig.wait_for_events(applied)
-    assert rig.driver.calls == ["apply", "hold_all", "pin_reads", "hold", "hold_all"]
-    assert rig.driver.last_args["hold_all"] == (True,)
+    assert rig.driver.calls == ["apply", "suspend_all", "pin_reads", "suspend_range", "suspend_all"]
+    assert rig.driver.last_args["suspend_all"] == (True,)
 
 
 # --- arrays inherited from an earlier daemon ---------------------------------------------------
@@ -505,15 +505,15 @@ async def test_an_inherited_array_is_wholly_suspended_until_a_range_is_set(rig: 
     rig.start(first, effect)
     await rig.wait_for_events(applied, prepared)
     rig.start(ForgetPrepared(OP))
-    await rig.wait_until(lambda: "hold_all" in rig.driver.calls)
-    assert rig.driver.last_args["hold"] == (0, STATE.size_sectors)
+    await rig.wait_until(lambda: "suspend_all" in rig.driver.calls)
+    assert rig.driver.last_args["suspend_range"] == (0, STATE.size_sectors)
     assert "activate" not in rig.driver.calls
     rig.start(SetSuspendedRange(ARRAY, 0, 0), prepare_stop(OP + 1)[0])
     await rig.wait_for_events(RangeSuspended(ARRAY, 0, 0, True, ""), prepare_stop(OP + 1)[1])
     rig.driver.calls.clear()
     rig.start(ForgetPrepared(OP + 1))
-    await rig.wait_until(lambda: "hold_all" in rig.driver.calls)
-    assert rig.driver.last_args["hold"] == (0, 0)
+    await rig.wait_until(lambda: "suspend_all" in rig.driver.calls)
+    assert rig.driver.last_args["suspend_range"] == (0, 0)
 
 
 async def test_an_unforced_leave_keeps_an_array_that_is_in_use(rig: Rig) -> None:
@@ -583,9 +583,11 @@ async def test_a_cancelled_stop_restores_the_array(rig: Rig) -> None:
     rig.driver.calls.clear()
     rig.start(ForgetPrepared(OP))
     await rig.wait_until(lambda: "activate" in rig.driver.calls)
-    assert rig.driver.calls == ["apply", "pin_reads", "hold", "hold_all", "activate"]
-    said = {name: rig.driver.last_args[name] for name in ("pin_reads", "hold", "hold_all")}
-    assert said == {"pin_reads": (False,), "hold": (8, 16), "hold_all": (True,)}
+    assert rig.driver.calls == ["apply", "pin_reads", "suspend_range", "suspend_all", "activate"]
+    said = {
+        name: rig.driver.last_args[name] for name in ("pin_reads", "suspend_range", "suspend_all")
+    }
+    assert said == {"pin_reads": (False,), "suspend_range": (8, 16), "suspend_all": (True,)}
 
 
 async def test_two_prepared_stops_must_both_be_cancelled(rig: Rig) -> None:
@@ -693,7 +695,7 @@ async def test_a_cancelled_stop_does_not_restore_an_array_that_was_left(rig: Rig
     effect2, applied = apply(8)
     rig.start(effect2)
     await rig.wait_for_events(applied)
-    assert rig.driver.last_args["hold"] == (0, 0)
+    assert rig.driver.last_args["suspend_range"] == (0, 0)
     assert "activate" not in rig.driver.calls
 
 

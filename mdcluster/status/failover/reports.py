@@ -23,7 +23,7 @@ from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.failover import Group, Mode, Phase, Stage
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules.failover.groups import group_of
+from mdcluster.core.rules.failover.lifecycle import group_of
 from mdcluster.core.view import NodeView
 from mdcluster.status import remembered
 from mdcluster.status.failover.guests import (

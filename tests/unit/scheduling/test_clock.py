@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster import write_gate
 from mdcluster.config.settings import parse_settings
 from mdcluster.daemon.checks import host
+from mdcluster.scheduling import clock as clock_module
 
 MS = 1_000_000
 WATCHDOG = "[timing]\nwatchdog_ms = 10000\n[fence]\nwatchdog = '/dev/null'\n"
@@ -25,9 +25,9 @@ def test_the_clock_tells_a_true_time_from_within_the_call(monkeypatch, percent):
         return kernel.awake * percent // 100 + kernel.asleep * (clock == time.CLOCK_BOOTTIME)
 
     monkeypatch.setattr(
-        write_gate, "time", SimpleNamespace(**vars(time) | {"clock_gettime_ns": read})
+        clock_module, "time", SimpleNamespace(**vars(time) | {"clock_gettime_ns": read})
     )
-    clock, last_ms = write_gate._UnslewedClock(), 0
+    clock, last_ms = clock_module._UnslewedClock(), 0
     for _ in range(2000):
         kernel.awake += rng.choice((0, 1, 3000)) * MS
         kernel.asleep += rng.choice((0, 0, 0, 60_000)) * MS

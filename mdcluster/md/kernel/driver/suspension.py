@@ -18,12 +18,12 @@ WRITE_DRAIN_TIMEOUT_S: Final = 1.0
 
 
 @dataclass
-class Holds:
+class Suspension:
     _array: KernelArray
     _calls: Calls
     paused: bool = False  # This node has no I/O lease, so the error gates must hold all I/O.
 
-    async def hold(self, lo_sectors: int, hi_sectors: int) -> None:
+    async def suspend_range(self, lo_sectors: int, hi_sectors: int) -> None:
         empty = lo_sectors >= hi_sectors
         self._array.ranges.requested_sectors = (0, 0) if empty else (lo_sectors, hi_sectors)
         # A range change would wait for blocked writes, and before Linux 6.7 hold md's lock too.
@@ -33,7 +33,7 @@ class Holds:
         if not why:  # Writes are not blocked. If they were, `activate` would set the range later.
             await self._apply_suspended_range()
 
-    async def hold_all(self, on: bool) -> None:
+    async def suspend_all(self, on: bool) -> None:
         """Suspend or resume all I/O. The error gates close last, so md can finish its writes."""
         self.paused = on
         if not on:
