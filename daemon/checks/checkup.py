@@ -137,7 +137,9 @@ class NodeChecker:
         ):
             found, role = [], warnings(Topic.PATHS, voting_only.ADVICE)
         advice = daemon_advice(settings, [readable[x.uuid] for x in members if x.uuid in readable])
-        managed = {array for group in self._view().cluster.failovers for array in group.arrays}
+        managed = {
+            array for failover in self._view().cluster.failovers for array in failover.arrays
+        }
         devices = (m.device for state in states if state.uuid in managed for m in state.members)
         moving = [readable[device] for device in devices if device in readable]
         level = self._view().cluster.level

@@ -3,7 +3,7 @@
 from collections.abc import Container, Iterable
 
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 
 ADVICE = (
@@ -29,7 +29,7 @@ def _may_run(view: NodeView, state: ArrayState, lost: Container[str]) -> bool:
     me = view.me.node
     if state.is_started_on(me) or any(one.node == me for one in state.running):
         return True
-    if group := group_of(view.cluster, state.uuid):
-        return view.name in (group.config.nodes or (view.name,))
+    if failover := failover_of(view.cluster, state.uuid):
+        return view.name in (failover.config.nodes or (view.name,))
     # Nothing lists the standbys of other arrays. A host that has had their disks may be one.
     return any(member.device in lost for member in state.members)

@@ -144,7 +144,9 @@ class FactFinder:
     # --- members ---------------------------------------------------------------------------
 
     def _moving_arrays(self) -> list[ArrayId]:
-        return [x for group in self._node.stable_state.cluster.failovers for x in group.arrays]
+        return [
+            x for failover in self._node.stable_state.cluster.failovers for x in failover.arrays
+        ]
 
     def _arrays(self) -> list[ArrayState]:
         """Return the failovers' arrays that some node runs. If this node fences by reservations,
@@ -179,12 +181,12 @@ class FactFinder:
         if not (problems := self._host.driver_problems):
             return "", []
         stable_state, failing = self._node.stable_state, []
-        groups = stable_state.cluster.failovers
-        for group in groups:
-            states = filter(None, map(stable_state.array, group.arrays))
+        failovers = stable_state.cluster.failovers
+        for failover in failovers:
+            states = filter(None, map(stable_state.array, failover.arrays))
             if why := next((problems[x.name] for x in states if x.name in problems), ""):
-                failing.append(Unfitness(group.key, why))
-        return ("", failing) if len(failing) < len(groups) else (min(problems.values()), [])
+                failing.append(Unfitness(failover.key, why))
+        return ("", failing) if len(failing) < len(failovers) else (min(problems.values()), [])
 
     def _manual_arrays(self) -> list[ArrayState]:
         """Return the exclusive arrays that run only on other nodes, and so could be moved here by
@@ -254,11 +256,11 @@ class FactFinder:
         return clipped(view.witness_warning or "it does not show the writer's heartbeats there")
 
     def _owned_services(self) -> object:
-        groups, me = self._node.stable_state.cluster.failovers, self._node.env.me
-        mine = (one for one in groups if one.ownership and one.ownership.owner == me)
+        failovers, me = self._node.stable_state.cluster.failovers, self._node.env.me
+        mine = (one for one in failovers if one.ownership and one.ownership.owner == me)
         return [(one.ownership, one.former_services) for one in mine]
 
     def _failover_setup(self) -> object:
-        groups = self._node.stable_state.cluster.failovers
-        owned = [(one.config, one.ownership and one.ownership.owner) for one in groups]
+        failovers = self._node.stable_state.cluster.failovers
+        owned = [(one.config, one.ownership and one.ownership.owner) for one in failovers]
         return self._live.settings.failover, owned, self._link.guest_checks.subject()

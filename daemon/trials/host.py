@@ -126,9 +126,9 @@ class HostTrials:
         return await self._try(f"the directory {directory}", partial(_orders_problem, directory))
 
     def _addresses(self) -> _Addresses:
-        groups = self._core.node.stable_state.cluster.failovers
+        failovers = self._core.node.stable_state.cluster.failovers
         hosts = [host for host, _ in self._mesh.addresses]
-        return hosts, [(group.key, group.config.services) for group in groups]
+        return hosts, [(failover.key, failover.config.services) for failover in failovers]
 
     async def _find_cabling(self, addresses: _Addresses) -> Cabling:
         # A busy network driver is no defect, so the last result stands until there is a new one.

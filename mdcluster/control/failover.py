@@ -1,4 +1,4 @@
-"""Reply data about failover groups, and the wording that all reports share.
+"""Reply data about failovers, and the wording that all reports share.
 
 Modes, states and causes are plain strings, so that a client can show those of a later release.
 """
@@ -69,7 +69,7 @@ class ServiceFailure(NamedTuple):
 
 
 class FailoverInfo(NamedTuple):
-    """A group as the cluster has stored it. `docs/json/cluster.json` describes the fields."""
+    """A failover as the cluster has stored it. `docs/json/cluster.json` describes the fields."""
 
     name: str
     volumes: tuple[VolumeInfo, ...]
@@ -110,7 +110,7 @@ def failure_count(info: FailoverInfo) -> int:
 
 
 def is_outage(info: FailoverInfo) -> bool:
-    """Return whether a fault keeps the group from serving its clients.
+    """Return whether a fault keeps the failover from serving its clients.
 
     A stop or a move by command is no outage, unless something goes wrong during the move.
     """
@@ -126,7 +126,7 @@ def is_outage(info: FailoverInfo) -> bool:
 def troubled_guests(info: FailoverInfo) -> list[GuestInfo]:
     """Return the guests that keep crashing, cannot start, or are paused after an I/O error.
 
-    The list is empty unless the group is starting or running.
+    The list is empty unless the failover is starting or running.
     """
     is_served = info.state in ("starting", "running")
     return [one for one in info.guests if is_served and one.state in _GUEST_TROUBLES]
@@ -140,7 +140,7 @@ def guests_text(info: FailoverInfo) -> str:
     """List the guests, as in "web, db (off)".
 
     A guest gets no remark if it is running, starting, stopping or stopped. "off" means that the
-    guest itself was shut down on purpose, and stays off while its group runs.
+    guest itself was shut down on purpose, and stays off while its failover runs.
     """
     usual = ("running", "starting", "stopping", "stopped")
     return ", ".join(
@@ -150,7 +150,7 @@ def guests_text(info: FailoverInfo) -> str:
 
 
 def state_text(info: FailoverInfo) -> str:
-    """Say where the group is, as in "running on beta, suspended"."""
+    """Say where the failover is, as in "running on beta, suspended"."""
     text = "waiting for a node" if info.state == "waiting" else info.state
     text += f" on {info.owner}" if info.owner else ""
     if info.migration:
@@ -172,7 +172,7 @@ def _migration_text(info: FailoverInfo) -> str:
 
 
 def summary(info: FailoverInfo) -> str:
-    """Say where the group is and why, as in "running on beta (alpha was lost)"."""
+    """Say where the failover is and why, as in "running on beta (alpha was lost)"."""
     why = _CAUSE_TEXTS.get(info.cause, "").format(node=info.former_owner)
     if info.cause == "service_failed" and info.failures:
         why += f": {info.failures[-1].detail}"

@@ -445,7 +445,7 @@ class LeaveRecordsRead:
 
 @dataclass(frozen=True, slots=True)
 class ServicesObserved:
-    """The agent's state has changed. It lists each group's latest epoch on this host."""
+    """The agent's state has changed. It lists each failover's latest epoch on this host."""
 
     readiness: failover.Readiness
     statuses: tuple[failover.ServiceStatus, ...]

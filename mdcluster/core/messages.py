@@ -352,7 +352,8 @@ class NodeProfile:
 
 @dataclass(frozen=True, slots=True)
 class ServiceReport:
-    """A node's answer to each heartbeat while there are groups. It is also sent on any change."""
+    """A node's answer to each heartbeat while there are failovers. It is also sent on any
+    change."""
 
     SINCE: ClassVar[int] = 7
     term: U32

@@ -18,7 +18,7 @@ from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.failover import FailoverConfig, Mode, Services, Volume
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.failover.lifecycle import group_of, settings_refusal
+from mdcluster.core.rules.failover.lifecycle import failover_of, settings_refusal
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.failover.model import values
@@ -76,8 +76,8 @@ def node_name(text: str, view: NodeView) -> str:
 def _present_config(args: FailoverArgs, view: NodeView) -> FailoverConfig:
     _require_level(view)
     array = find_array(array_states(view), args.array).uuid
-    group = group_of(view.cluster, array)
-    return group.config if group else FailoverConfig(Services((Volume(array),)))
+    failover = failover_of(view.cluster, array)
+    return failover.config if failover else FailoverConfig(Services((Volume(array),)))
 
 
 def names_a_mount(args: FailoverArgs) -> bool:
@@ -87,7 +87,7 @@ def names_a_mount(args: FailoverArgs) -> bool:
 def arrays_to_search(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
     """Return the arrays to search for open layers and mounts.
 
-    These are all the arrays that the group will have after the command, if the command has
+    These are all the arrays that the failover will have after the command, if the command has
     `--mount=auto`, or names a mount point or a guest. Otherwise the list is empty.
     """
     return future_arrays(args, view) if names_a_mount(args) or args.guests else []
@@ -99,7 +99,7 @@ def future_arrays(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
 
 
 def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -> FailoverConfig:
-    """Return the group's present settings, changed by the options in `args`.
+    """Return the failover's present settings, changed by the options in `args`.
 
     `found` has the layers and mounts that are on the arrays now. Raise `RequestError` if the result
     is invalid.
@@ -174,8 +174,8 @@ def _config(args: FailoverArgs, view: NodeView, found: Stack) -> FailoverConfig:
 def _takes_stack_for_guests(args: FailoverArgs, old: Services, found: Stack) -> bool:
     """Return whether a command with `--guest` implies `--mount=auto`.
 
-    It does if layers or mounts are open on the arrays, the group records none, and the command has
-    no `--mount`. A guest's volume group has no mount point that the command could name.
+    It does if layers or mounts are open on the arrays, the failover records none, and the command
+    has no `--mount`. A guest's volume group has no mount point that the command could name.
     """
     is_open = bool(found.layers or found.direct or found.array_parts)
     return bool(args.guests) and args.mount is None and is_open and not (old.layers or old.mounts)

@@ -14,7 +14,7 @@ from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.runtime import observe
 from mdcluster.runtime.attribution import NAME_MAX_CHARS, proposer_of
 from mdcluster.status.differences import DisplayNames, differences
-from mdcluster.status.failover.reports import group_differences
+from mdcluster.status.failover.reports import failover_differences
 from mdcluster.status.new_array import new_array_text
 
 DESCRIPTION_MAX_CHARS: Final = 768
@@ -66,8 +66,8 @@ class ChangeReporter:
             what = "; ".join(differences(state, entry.state, names, checkpoints=False))
         texts = [(entry.key, what)] if what else []
         if isinstance(state, ClusterState) and isinstance(entry.state, ClusterState):
-            for group, text in group_differences(state, entry.state, arrays):
-                texts += [(array, f"failover: {text}") for array in group.arrays]
+            for failover, text in failover_differences(state, entry.state, arrays):
+                texts += [(array, f"failover: {text}") for array in failover.arrays]
         if not texts:
             return
         facts: observe.EventFields = {

@@ -35,7 +35,7 @@ from mdcluster.formatting import plural
 from mdcluster.md import plan as md
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.status.differences import DisplayNames, differences
-from mdcluster.status.failover.reports import group_differences
+from mdcluster.status.failover.reports import failover_differences
 
 PLACEHOLDER_BITMAP_OFFSET = 0
 
@@ -148,8 +148,10 @@ def _change_plan(change: Change, planned_change: PlannedChange, names: DisplayNa
     first = tuple(_prepare_steps(change, planned_change, names))
     entry = tuple(differences(before, after, names))
     if isinstance(before, ClusterState) and isinstance(after, ClusterState):
-        changed = group_differences(before, after, names.arrays)
-        entry += tuple(f"failover of {names.array(group.key)}: {text}" for group, text in changed)
+        changed = failover_differences(before, after, names.arrays)
+        entry += tuple(
+            f"failover of {names.array(failover.key)}: {text}" for failover, text in changed
+        )
     if not entry:
         return ChangePlan(kind, first)
     return ChangePlan(

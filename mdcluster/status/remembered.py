@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from mdcluster.control.remembered import FailedFenceInfo, FailedStartInfo
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Cure, mdcadm
-from mdcluster.core.model.failover import Group
+from mdcluster.core.model.failover import Failover
 from mdcluster.core.rules.failover.remembered import has_failed_fence
 
 
@@ -13,10 +13,10 @@ def clearing_cure(node: str) -> Cure:
     return mdcadm("--clear-failures", node)
 
 
-def failed_starts(group: Group) -> tuple[FailedStartInfo, ...]:
+def failed_starts(failover: Failover) -> tuple[FailedStartInfo, ...]:
     return tuple(
         FailedStartInfo(one.node, one.detail, (clearing_cure(one.node),))
-        for one in group.failed_starts
+        for one in failover.failed_starts
     )
 
 

@@ -52,7 +52,7 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.cluster.votes import majority, votes_of
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
     needs_sync,
@@ -381,7 +381,7 @@ def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
                 stopped_here=is_stopped_here(view, state, scope),
                 exclusive=state.exclusive,
                 unowned=is_unowned(state, view.cluster.level),
-                managed=reports.is_managed(group_of(view.cluster, state.uuid)),
+                managed=reports.is_managed(failover_of(view.cluster, state.uuid)),
             )
             for state in array_states(view)
         ),

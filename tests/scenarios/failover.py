@@ -11,7 +11,7 @@ from mdcluster.core.model.changes import (
     SetFailoverMode,
 )
 from mdcluster.core.rules.failover.guests import guest_states
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.writer.reservations import standby_members, users_of
 from tests.scenarios.script import ScenarioError
 from tests.support import guest_host
@@ -152,7 +152,7 @@ class FailoverCommands:
         return self._host(name).agent.serves(array)
 
     def _group(self, array):
-        return group_of(self.world.newest("cluster").state, array)
+        return failover_of(self.world.newest("cluster").state, array)
 
     def is_phase(self, array, phase):
         """`phase r0 split`, or `phase r0 none` if there is no migration."""

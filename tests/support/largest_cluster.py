@@ -16,7 +16,7 @@ def _group(rng, is_changing):
     def text(size_bytes):
         return rng.randbytes(size_bytes // 2).hex()
 
-    count = model.GROUP_ARRAYS_MAX
+    count = model.FAILOVER_ARRAYS_MAX
 
     def services():
         guests = tuple(text(8) for _ in range(model.GUESTS_MAX))
@@ -28,7 +28,7 @@ def _group(rng, is_changing):
     troubles = [state for state in model.GuestState if state is not model.GuestState.RUNNING]
 
     ownership = model.Ownership(INCARNATIONS[0], (1 << 31,) * count, model.Stage.RELEASING, 999)
-    group = model.Group(
+    group = model.Failover(
         model.FailoverConfig(services()),
         ownership=ownership,
         cause=model.Cause.SERVICE_FAILED,
@@ -65,7 +65,7 @@ def cluster_entry():
         tuple(Voter(NAME, incarnation.node) for incarnation in INCARNATIONS),
         tuple(Tombstone(uuid(n), VERSION, 1 << 31) for n in range(2 * ARRAYS_MAX)),
         level=MAX_FEATURE_LEVEL,
-        failovers=tuple(_group(rng, n < model.CHANGES_MAX) for n in range(model.GROUPS_MAX)),
+        failovers=tuple(_group(rng, n < model.CHANGES_MAX) for n in range(model.FAILOVERS_MAX)),
         drained=(NAME,) * len(INCARNATIONS),
         failed_fences=tuple(
             FailedFence(NAME, provider, rng.randbytes(model.DETAIL_BYTES_MAX // 2).hex())

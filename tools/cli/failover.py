@@ -26,7 +26,7 @@ def check(command: Command, action: str) -> None:
 
 
 def settings(command: Command) -> dict[str, object]:
-    """Return the fields of `FailoverArgs` that hold the group's settings, by name.
+    """Return the fields of `FailoverArgs` that hold the failover's settings, by name.
 
     A field is None if its option is not given, except for `drop_mounts`, which is then empty.
     """

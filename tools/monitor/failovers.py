@@ -1,4 +1,4 @@
-"""The alerts about failover groups."""
+"""The alerts about failovers."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -20,9 +20,9 @@ class FailoverAlerts:
     def __init__(self, *, polls_again: bool = False) -> None:
         self._polls_again = polls_again
         self._running_epochs: dict[str, int] = {}
-        self._since_ms: dict[tuple[str, str], int] = {}  # by event and group
+        self._since_ms: dict[tuple[str, str], int] = {}  # by event and failover
         self._reported: set[tuple[str, str]] = set()
-        self._reported_guests: set[tuple[str, str]] = set()  # by group and guest
+        self._reported_guests: set[tuple[str, str]] = set()  # by failover and guest
 
     def on_poll(
         self, infos: Iterable[FailoverInfo], now_ms: int, *, first: bool

@@ -1,6 +1,6 @@
 """This node's part of failover: orders to its agent, and reports to the writer.
 
-Two hosts never run a group's services at once, because they never both have its arrays:
+Two hosts never run a failover's services at once, because they never both have its arrays:
 
 * The node starts services only for a committed `Ownership`, while it runs all of its arrays.
 * Until the agent reports them down, the node does not give up an array (`holds`), not even one that
@@ -9,8 +9,8 @@ Two hosts never run a group's services at once, because they never both have its
   writer waits for that. A later writer grants I/O leases again, so the node renews the service
   lease only while entries of the current term still show it as the owner.
 
-In a live migration, two nodes hold a group. Each applies these rules as if it were the owner, and
-its `Duty` keeps the guests apart (`failover/migration.py`).
+In a live migration, two nodes hold a failover. Each applies these rules as if it were the owner,
+and its `Duty` keeps the guests apart (`failover/migration.py`).
 """
 
 from collections.abc import Callable
@@ -27,7 +27,7 @@ from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.failover import (
     Action,
     Cause,
-    Group,
+    Failover,
     Mode,
     Order,
     Ownership,
@@ -42,7 +42,7 @@ from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
-from mdcluster.core.rules.failover.fitness import Condition, doubtful_groups
+from mdcluster.core.rules.failover.fitness import Condition, doubtful_failovers
 from mdcluster.core.rules.failover.guests import guests_off
 
 _URGENCY = {Action.RUN: 0, Action.STOP: 1, Action.ABORT: 2}
@@ -91,7 +91,9 @@ class LocalServices:
         """
         is_ready = self._readiness is Readiness.READY and not self._departures.shutting_down
         unfit = [one.group for one in self._unfit]
-        doubtful = doubtful_groups(self._stable_state.cluster, self._env.name, self._checks, unfit)
+        doubtful = doubtful_failovers(
+            self._stable_state.cluster, self._env.name, self._checks, unfit
+        )
         return Condition(
             is_ready and self._checks.can_start, doubtful, can_store=self._checks.can_store
         )
@@ -105,116 +107,124 @@ class LocalServices:
 
     def holds(self, array: ArrayId) -> bool:
         """Return whether services on this host may depend on the array."""
-        group = rules.holder_of(self._stable_state.cluster, array)
-        view = group and migrations.as_seen_by(group, self._env.me.node)
+        failover = rules.holder_of(self._stable_state.cluster, array)
+        view = failover and migrations.as_seen_by(failover, self._env.me.node)
         return view is not None and self._unfinished_ownership(view) is not None
 
     @property
-    def _groups(self) -> tuple[Group, ...]:
+    def _failovers(self) -> tuple[Failover, ...]:
         me = self._env.me.node
         return tuple(migrations.as_seen_by(x, me) for x in self._stable_state.cluster.failovers)
 
     @property
     def has_inherited_lease(self) -> bool:
-        """Whether this node holds a group, but this daemon has not granted a service lease yet.
+        """Whether this node holds a failover, but this daemon has not granted a service lease yet.
 
         The agent may then still have the long lease that the previous daemon granted for its
         restart.
         """
-        return not self._lease_until_ms and any(map(self._unfinished_ownership, self._groups))
+        return not self._lease_until_ms and any(map(self._unfinished_ownership, self._failovers))
 
     def update(self, restart_window_ms: int) -> None:
         """Emit the orders, the lease and the report that are due. Call this after every event."""
         if not (self._stable_state.cluster.failovers or self._statuses):
             return
-        groups = self._groups
-        owned = [(one, mine) for one in groups if (mine := self._unfinished_ownership(one))]
+        failovers = self._failovers
+        owned = [(one, mine) for one in failovers if (mine := self._unfinished_ownership(one))]
         strays = self._strays(owned)
-        present = {*(group.key for group, _ in owned), *(status.group for status in strays)}
+        present = {*(failover.key for failover, _ in owned), *(status.group for status in strays)}
         self._orders = {key: order for key, order in self._orders.items() if key in present}
         for status in strays:
             self._give(Order(status.group, status.epoch, Action.ABORT))
         if owned and not strays:
             self._renew_lease(owned, restart_window_ms)
-        for group, ownership in owned:
-            if not any(status.group == group.key for status in strays):
-                self._direct(group, ownership)
-        for group in groups:
-            self._reboot_if_due(group, strays)
-            for array in group.arrays if group.mode is Mode.AUTOMATIC else ():
-                self._keep_movable(group, array)
-        self._report(groups, is_fit=not (strays or self._is_fenced))
+        for failover, ownership in owned:
+            if not any(status.group == failover.key for status in strays):
+                self._direct(failover, ownership)
+        for failover in failovers:
+            self._reboot_if_due(failover, strays)
+            for array in failover.arrays if failover.mode is Mode.AUTOMATIC else ():
+                self._keep_movable(failover, array)
+        self._report(failovers, is_fit=not (strays or self._is_fenced))
         self._departures.propose_held_departures()
 
     @property
     def _is_fenced(self) -> bool:
         return bool(self._io_lease.reboot_reason) or self._fenced_in_term == self._stable_state.term
 
-    def _unfinished_ownership(self, group: Group) -> Ownership | None:
-        """Return the group's ownership if it is this node's, and its services are not down yet."""
-        ownership, status = group.ownership, self._statuses.get(group.key)
+    def _unfinished_ownership(self, failover: Failover) -> Ownership | None:
+        """Return the failover's ownership if it is this node's, and its services are not down
+        yet."""
+        ownership, status = failover.ownership, self._statuses.get(failover.key)
         if not ownership or ownership.owner != self._env.me or ownership.stage is Stage.RELEASING:
             return None
         is_down = status and (status.epoch, status.state) == (ownership.epoch, ServiceState.DOWN)
         return None if is_down else ownership
 
-    def _strays(self, owned: list[tuple[Group, Ownership]]) -> list[ServiceStatus]:
+    def _strays(self, owned: list[tuple[Failover, Ownership]]) -> list[ServiceStatus]:
         """Return the services that are not down on this host, although the cluster has taken their
         arrays away from this node."""
-        epochs = {group.key: mine.epoch for group, mine in owned if self._is_listed(group, mine)}
+        epochs = {
+            failover.key: mine.epoch for failover, mine in owned if self._is_listed(failover, mine)
+        }
         return [
             status
             for status in self._statuses.values()
             if status.state is not ServiceState.DOWN and status.epoch != epochs.get(status.group)
         ]
 
-    def _is_listed(self, group: Group, ownership: Ownership) -> bool:
-        return rules.has_all_arrays(ownership, map(self._stable_state.array, group.arrays))
+    def _is_listed(self, failover: Failover, ownership: Ownership) -> bool:
+        return rules.has_all_arrays(ownership, map(self._stable_state.array, failover.arrays))
 
-    def _direct(self, group: Group, ownership: Ownership) -> None:
+    def _direct(self, failover: Failover, ownership: Ownership) -> None:
         departures, is_stopping = self._departures, ownership.stage is Stage.STOPPING
-        if is_stopping and group.cause is Cause.STORAGE_LOST:
-            self._give(Order(group.key, ownership.epoch, Action.ABORT))
+        if is_stopping and failover.cause is Cause.STORAGE_LOST:
+            self._give(Order(failover.key, ownership.epoch, Action.ABORT))
             # Leaving makes new I/O fail, without which nothing could be unmounted.
-            for array in group.held_arrays:
+            for array in failover.held_arrays:
                 if array not in departures.left and departures.still_runs(array):
                     departures.leave(array, "only this node has lost the storage of its failover")
-        elif self._is_fenced or any(array in departures.left for array in group.held_arrays):
-            self._give(Order(group.key, ownership.epoch, Action.ABORT))
+        elif self._is_fenced or any(array in departures.left for array in failover.held_arrays):
+            self._give(Order(failover.key, ownership.epoch, Action.ABORT))
         elif is_stopping or self._readiness is Readiness.LEAVING:
-            self._give(Order(group.key, ownership.epoch, Action.STOP))
-        elif self._may_start(group, ownership):
-            self._give(self._order_to_run(group, ownership))
+            self._give(Order(failover.key, ownership.epoch, Action.STOP))
+        elif self._may_start(failover, ownership):
+            self._give(self._order_to_run(failover, ownership))
 
-    def _order_to_run(self, group: Group, ownership: Ownership) -> Order:
-        peer = group.migration.peer if group.migration else self._env.me
+    def _order_to_run(self, failover: Failover, ownership: Ownership) -> Order:
+        peer = failover.migration.peer if failover.migration else self._env.me
         return Order(
-            group.key,
+            failover.key,
             ownership.epoch,
             Action.RUN,
-            group.config.services,
-            tuple(self._replica.states[array].name for array in group.arrays),
+            failover.config.services,
+            tuple(self._replica.states[array].name for array in failover.arrays),
             revision=ownership.revision,
-            off=guests_off(group),
-            definitions=group.definitions,
-            turn=group.turn,
-            duty=migrations.duty_of(group, self._env.me.node),
+            off=guests_off(failover),
+            definitions=failover.definitions,
+            turn=failover.turn,
+            duty=migrations.duty_of(failover, self._env.me.node),
             peer="" if peer == self._env.me else self._env.name_of(peer.node),
         )
 
-    def _keep_movable(self, group: Group, array: ArrayId) -> None:
-        """Free the group for another node if md on this node is stuck on the array for too long.
+    def _keep_movable(self, failover: Failover, array: ArrayId) -> None:
+        """Free the failover for another node if md on this node is stuck on the array for too long.
 
         If the array cannot start, this node leaves the array. If the array cannot stop after a loss
         of the storage, this node gives up its I/O lease so as to be fenced, provided that the other
         nodes keep a quorum.
         """
         departures = self._departures
-        if group.ownership is None:
+        if failover.ownership is None:
             departures.on_assemble_requested(array)
-        is_starting = group.ownership is None and self._replica.is_applying(array)
-        is_ending = group.ownership and group.ownership.stage in (Stage.STOPPING, Stage.RELEASING)
-        is_leaving = is_ending and group.cause is Cause.STORAGE_LOST and array in departures.leaving
+        is_starting = failover.ownership is None and self._replica.is_applying(array)
+        is_ending = failover.ownership and failover.ownership.stage in (
+            Stage.STOPPING,
+            Stage.RELEASING,
+        )
+        is_leaving = (
+            is_ending and failover.cause is Cause.STORAGE_LOST and array in departures.leaving
+        )
         if not (is_starting or is_leaving):
             self._stalled_since_ms.pop(array, None)
             return
@@ -234,12 +244,12 @@ class LocalServices:
         others = self._connections.up - self._connections.suspects - {self._env.me.node}
         return policy.may_fall_silent(self._stable_state.cluster, others, self._env.names)
 
-    def _may_start(self, group: Group, ownership: Ownership) -> bool:
-        applied = map(self._replica.states.get, group.arrays)
+    def _may_start(self, failover: Failover, ownership: Ownership) -> bool:
+        applied = map(self._replica.states.get, failover.arrays)
         return (
             self._readiness is not None
             and self._is_cluster_committed
-            and self._is_listed(group, ownership)
+            and self._is_listed(failover, ownership)
             and rules.has_all_arrays(ownership, applied)
         )
 
@@ -253,7 +263,7 @@ class LocalServices:
             self._orders[order.group] = order
             self._env.emit(ControlServices(order))
 
-    def _renew_lease(self, owned: list[tuple[Group, Ownership]], restart_window_ms: int) -> None:
+    def _renew_lease(self, owned: list[tuple[Failover, Ownership]], restart_window_ms: int) -> None:
         if self._is_fenced or self._readiness is None:
             return
         if not self._io_lease.all_suspended and all(self._is_confirmed_owner(*x) for x in owned):
@@ -266,35 +276,35 @@ class LocalServices:
             self._lease_until_ms = until_ms
             self._env.emit(AllowServices(until_ms))
 
-    def _is_confirmed_owner(self, group: Group, ownership: Ownership) -> bool:
-        terms = {self._stable_state.version(key).term for key in (CLUSTER_KEY, *group.arrays)}
-        return terms == {self._stable_state.term} and self._is_listed(group, ownership)
+    def _is_confirmed_owner(self, failover: Failover, ownership: Ownership) -> bool:
+        terms = {self._stable_state.version(key).term for key in (CLUSTER_KEY, *failover.arrays)}
+        return terms == {self._stable_state.term} and self._is_listed(failover, ownership)
 
-    def _reboot_if_due(self, group: Group, strays: list[ServiceStatus]) -> None:
-        config, status = self._env.config, self._statuses.get(group.key)
-        if self._is_rebooting or not (group.config.reboots and config.arrays_outlive_daemon):
+    def _reboot_if_due(self, failover: Failover, strays: list[ServiceStatus]) -> None:
+        config, status = self._env.config, self._statuses.get(failover.key)
+        if self._is_rebooting or not (failover.config.reboots and config.arrays_outlive_daemon):
             return
-        is_listed = not group.config.nodes or self._env.name in group.config.nodes
+        is_listed = not failover.config.nodes or self._env.name in failover.config.nodes
         if status in strays or (self._is_fenced and is_listed and not config.spectator):
             why = self._io_lease.reboot_reason or "the cluster has fenced this host"
-        elif status and status.state is ServiceState.STUCK and group.mode is Mode.AUTOMATIC:
+        elif status and status.state is ServiceState.STUCK and failover.mode is Mode.AUTOMATIC:
             why = f"the services of a failover do not stop: {status.detail}"
         else:
             return
         self._is_rebooting = True
         self._env.emit(RebootHost(why))
 
-    def _report(self, groups: tuple[Group, ...], *, is_fit: bool) -> None:
+    def _report(self, failovers: tuple[Failover, ...], *, is_fit: bool) -> None:
         writer = self._known_writer()
-        if writer is None or not groups or self._env.config.spectator:
+        if writer is None or not failovers or self._env.config.spectator:
             return
         readiness = self._readiness or Readiness.ABSENT
         if readiness is Readiness.READY and (self._departures.shutting_down or not is_fit):
             readiness = Readiness.ABSENT
         # The services of an embedded daemon can outlast its incarnation.
-        mine = (x for x in groups if x.ownership and x.ownership.owner.node == self._env.me.node)
+        mine = (x for x in failovers if x.ownership and x.ownership.owner.node == self._env.me.node)
         statuses = tuple(self._statuses[one.key] for one in mine if one.key in self._statuses)
-        failing = tuple(one.key for one in groups if self._checks.expects_failure(one.key))
+        failing = tuple(one.key for one in failovers if self._checks.expects_failure(one.key))
         report = ServiceReport(self._stable_state.term, readiness, statuses, self._unfit, failing)
         if report != self._last_report:
             self._last_report = report

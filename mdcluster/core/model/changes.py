@@ -575,12 +575,12 @@ class SetFailover:
 
     SINCE: ClassVar[int] = 7
     config: failover.FailoverConfig
-    definitions: str = added("", since=9)  # as in `Group`; '' keeps those of an existing group
+    definitions: str = added("", since=9)  # as in `Failover`; '' keeps the existing ones
 
 
 @dataclass(frozen=True, slots=True)
 class SetFailoverMode:
-    """Resume, suspend, stop or remove a group. `Mode.AUTOMATIC` also forgets its failures."""
+    """Resume, suspend, stop or remove a failover. `Mode.AUTOMATIC` also forgets its failures."""
 
     SINCE: ClassVar[int] = 7
     group: ArrayId  # any of its arrays
@@ -597,7 +597,7 @@ class MoveFailover:
 
 @dataclass(frozen=True, slots=True)
 class SetDrained:
-    """Move all groups off a node and keep them off, or make the node a candidate again."""
+    """Move all failovers off a node and keep them off, or make the node a candidate again."""
 
     SINCE: ClassVar[int] = 7
     node: str
@@ -607,11 +607,11 @@ class SetDrained:
 
 @dataclass(frozen=True, slots=True)
 class AdvanceFailover:
-    """The writer's next step. It has no effect if a command has changed the group meanwhile."""
+    """The writer's next step. It has no effect if a command has changed the failover meanwhile."""
 
     SINCE: ClassVar[int] = 7
-    before: failover.Group
-    after: failover.Group
+    before: failover.Failover
+    after: failover.Failover
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,5 +14,5 @@ class Checks:
     failing: tuple[ArrayId, ...] = ()  # the failovers whose start would fail
     unfenceable: tuple[str, ...] = ()  # the nodes that it could not fence while they are running
 
-    def expects_failure(self, group: ArrayId) -> bool:
-        return group in self.failing or not (self.can_store and self.can_start)
+    def expects_failure(self, failover: ArrayId) -> bool:
+        return failover in self.failing or not (self.can_store and self.can_start)

@@ -93,8 +93,8 @@ class ClusterState:
     writers: tuple[Incarnation, ...] = added((), since=6)  # writers with unsettled writes
     restarts: tuple[Restart, ...] = added((), since=6, optional=True)
     sync_budget: SyncBudget = added(SyncBudget(), since=6)
-    failovers: tuple[failover.Group, ...] = added((), since=7)
-    drained: tuple[str, ...] = added((), since=7)  # the voters that take no failover group
+    failovers: tuple[failover.Failover, ...] = added((), since=7)
+    drained: tuple[str, ...] = added((), since=7)  # the voters that take no failover
     failed_fences: tuple[FailedFence, ...] = added((), since=9)
 
     def supports(self, feature: Feature) -> bool:

@@ -1,6 +1,7 @@
-"""Failover groups: exclusive arrays that move between nodes with their mounts, address and units.
+"""Failovers: exclusive arrays that move between nodes with their mounts, address and units.
 
-The cluster entry holds the groups. Field order is part of the protocol.
+The cluster entry holds the failovers. Field order is part of the protocol. A field named `group`
+holds a failover's key; daemons and agents exchange some of these fields by that name.
 """
 
 from dataclasses import dataclass
@@ -11,16 +12,18 @@ from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import ArrayId, Incarnation, Text
 
-GROUPS_MAX: Final = 32
-GROUP_ARRAYS_MAX: Final = 8
+FAILOVERS_MAX: Final = 32
+FAILOVER_ARRAYS_MAX: Final = 8
 GUESTS_MAX: Final = 64
 CONFIG_BYTES_MAX: Final = 1024
-"""The limit on all paths and names of one group, so that the cluster entry fits onto a witness."""
+"""The limit on all paths and names of one failover, so that the cluster entry fits onto a
+witness."""
 CHANGES_MAX: Final = 4
-"""The most running groups that can change at once. Each of them stores two lists of services."""
+"""The most running failovers that can change at once. Each of them stores two lists of services."""
 DETAIL_BYTES_MAX: Final = 240
 FAILURES_MAX: Final = 4
-"""The most failures that a group lists. Below feature level 8, the writer gives up at this many."""
+"""The most failures that a failover lists. Below feature level 8, the writer gives up at this
+many."""
 _EPOCHS_PER_RESTART: Final = 1 << 40
 
 
@@ -66,7 +69,7 @@ class ArrayPart:
 
 @dataclass(frozen=True, slots=True)
 class Bind:
-    source: str  # a path on one of the group's file systems
+    source: str  # a path on one of the failover's file systems
     mount_point: str
     mount_options: str = ""
 
@@ -76,10 +79,10 @@ AnyMount = Volume | FileSystem | ArrayPart | Bind
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """Everything that a group's owner starts: the layers (LUKS devices and volume groups), the
+    """Everything that a failover's owner starts: the layers (LUKS devices and volume groups), the
     mounts, the addresses, the units and the guests, in that order."""
 
-    volumes: tuple[Volume, ...]  # the first array identifies the group, and gives it its name
+    volumes: tuple[Volume, ...]  # the first array identifies the failover, and gives it its name
     address: str = ""  # with its prefix length, as in 192.0.2.10/24
     interface: str = ""  # '' means the interface that is already in the address's network
     units: tuple[str, ...] = ()
@@ -118,10 +121,10 @@ class FailoverConfig:
 
 class Mode(StrEnum):
     AUTOMATIC = "automatic"
-    SUSPENDED = "suspended"  # the writer neither starts, stops nor moves the group
+    SUSPENDED = "suspended"  # the writer neither starts, stops nor moves the failover
     STOPPED = "stopped"
     FAILED = "failed"  # stopped after too many failures in a row
-    REMOVED = "removed"  # the group is dropped once it has stopped
+    REMOVED = "removed"  # the failover is dropped once it has stopped
 
 
 class Stage(StrEnum):
@@ -132,7 +135,7 @@ class Stage(StrEnum):
 
 
 class Cause(StrEnum):
-    """Why a group last left its owner, or is leaving it."""
+    """Why a failover last left its owner, or is leaving it."""
 
     CONFIGURED = "configured"  # it has not left one yet
     COMMAND = "command"
@@ -148,7 +151,7 @@ class Ownership:
     owner: Incarnation
     join_epochs: tuple[int, ...]  # the owner's `BitmapSlot.join_epoch` in each array
     stage: Stage
-    restarts: int = added(0, since=8)  # `Group.restarts` when this run began
+    restarts: int = added(0, since=8)  # `Failover.restarts` when this run began
     revision: int = added(0, since=9)  # how often the services have changed during this run
 
     @property
@@ -198,7 +201,8 @@ class Migration:
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class Failover:
+    TAG: ClassVar[str] = "Group"
     SINCE: ClassVar[int] = Feature.FAILOVER.level
 
     config: FailoverConfig
@@ -208,12 +212,12 @@ class Group:
     former_owner: str = ""  # the node to which `cause` refers
     target: str = ""  # the node that a pending move names
     failures: tuple[Failure, ...] = ()
-    problem: str = ""  # why the group cannot start, serve, stop or move
+    problem: str = ""  # why the failover cannot start, serve, stop or move
     has_fault: bool = added(False, since=8)  # `problem` keeps the owner from serving clients
     step: str = added("", since=8)  # a long step of the start; never set together with `problem`
     earlier_failures: int = added(0, since=8)  # those that `failures` no longer lists
     origin: str = added("", since=8)  # the node that a move has left, until the services run
-    failed_move: str = added("", since=8)  # why the group went back; a drain is then not repeated
+    failed_move: str = added("", since=8)  # why it went back; a drain is then not repeated
     restarts: int = added(0, since=8)  # the runs that have ended with an array still active
     readonly: tuple[int, ...] = added((), since=8)  # the read-only arrays, as indexes of `arrays`
     # The nodes on which the latest start has failed. Unlike `failures`, these do not expire.
@@ -242,7 +246,8 @@ class Group:
 
     @property
     def held_arrays(self) -> tuple[ArrayId, ...]:
-        """The group's arrays, and those that a change has dropped but the owner may still use."""
+        """The failover's arrays, and those that a change has dropped but the owner may still
+        use."""
         former = self.former_services.arrays if self.former_services else ()
         return tuple(dict.fromkeys((*self.arrays, *former)))
 
@@ -257,7 +262,7 @@ class Action(StrEnum):
 
 
 class Duty(StrEnum):
-    """What a node on which a group's arrays are active may do with the group's guests.
+    """What a node on which a failover's arrays are active may do with the failover's guests.
 
     Only `ALONE` lets the node start a guest. The other duties belong to a live migration.
     """
@@ -270,8 +275,8 @@ class Duty(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """The core's instruction about one group to the agent, which runs the services on this host. It
-    is valid until the group's next order.
+    """The core's instruction about one failover to the agent, which runs the services on this host.
+    It is valid until the failover's next order.
 
     `epoch` identifies one run of the services. After `STOP` or `ABORT`, they never run again in
     that epoch.
@@ -284,7 +289,7 @@ class Order:
     array_names: tuple[str, ...] = ()  # for each of `services.volumes`
     revision: int = 0  # A higher one asks the agent to change the running services.
     off: tuple[str, ...] = ()  # the guests that a start leaves out
-    definitions: str = ""  # as in `Group`
+    definitions: str = ""  # as in `Failover`
     turn: int = 0  # A higher one asks the agent to change its duty.
     duty: Duty = Duty.ALONE
     peer: str = ""  # the node to which the owner is to send its guests
@@ -330,7 +335,7 @@ class ServiceStatus:
 
 @dataclass(frozen=True, slots=True)
 class Unfitness:
-    """Why a host could not serve a group's clients now, whether or not it is the owner."""
+    """Why a host could not serve a failover's clients now, whether or not it is the owner."""
 
     group: ArrayId
     detail: Text
@@ -338,5 +343,5 @@ class Unfitness:
 
 class Readiness(StrEnum):
     READY = "ready"
-    ABSENT = "absent"  # the node takes no group, but keeps those that it has
-    LEAVING = "leaving"  # the host or its daemon is going down, so its groups must stop
+    ABSENT = "absent"  # the node takes no failover, but keeps those that it has
+    LEAVING = "leaving"  # the host or its daemon is going down, so its failovers must stop

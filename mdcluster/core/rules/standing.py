@@ -74,7 +74,9 @@ def surveyed_arrays(
     cluster: ClusterState, states: Mapping[ArrayId, ArrayState]
 ) -> list[ArrayState]:
     """Return the arrays whose members both sides of a tie probe, those of the failovers first."""
-    moving = [array for group in cluster.failovers for array in group.arrays if array in states]
+    moving = [
+        array for failover in cluster.failovers for array in failover.arrays if array in states
+    ]
     in_use = sorted(x for x, state in states.items() if state.running and not state.sync_only)
     found, members = [], 0
     for array in dict.fromkeys((*moving, *in_use)):
@@ -106,9 +108,9 @@ def standing(cluster: ClusterState, surveyed: Collection[ArrayState], party: Par
     }
     conditions[party.writer] = party.condition
     best = []
-    for group in cluster.failovers:
-        states = [state for state in surveyed if state.uuid in group.arrays]
-        best.append(max(fitness(cluster, group, states, *pair) for pair in conditions.items()))
+    for failover in cluster.failovers:
+        states = [state for state in surveyed if state.uuid in failover.arrays]
+        best.append(max(fitness(cluster, failover, states, *pair) for pair in conditions.items()))
     return Standing(
         fit=best.count(Fitness.FIT) if party.condition.can_store else 0,
         able=len(best) - best.count(Fitness.UNABLE),
@@ -116,5 +118,7 @@ def standing(cluster: ClusterState, surveyed: Collection[ArrayState], party: Par
         can_store=party.condition.can_store,
         has_carrier=party.has_carrier,
         site=party.site,
-        failovers=sum(owner_name(cluster, group) in conditions for group in cluster.failovers),
+        failovers=sum(
+            owner_name(cluster, failover) in conditions for failover in cluster.failovers
+        ),
     )

@@ -102,7 +102,7 @@ class TieBreak:
         if not cluster.supports(Feature.FITNESS_IN_TIES):
             return bid if may_bid(cluster, states, unreached) else None
         condition = self._condition()
-        everything = (group.key for group in cluster.failovers)
+        everything = (failover.key for failover in cluster.failovers)
         return replace(
             bid,
             is_ready=condition.is_ready,

@@ -20,7 +20,7 @@ from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, Device
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.copies import returns
 from mdcluster.core.rules.copies.records import Copies
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
 from mdcluster.core.rules.sync import scrubs
@@ -264,10 +264,10 @@ class Reconciler:
     def _awaits_takeover(self, state: ArrayState) -> bool:
         """Return whether the array's next owner will soon sync it. A start on the writer in the
         meantime would delay that takeover, and for good if the start fails."""
-        group = group_of(self._stable_state.cluster, state.uuid)
-        if group is None or state.running:
+        failover = failover_of(self._stable_state.cluster, state.uuid)
+        if failover is None or state.running:
             return False
-        return group.ownership is not None and group.mode is Mode.AUTOMATIC
+        return failover.ownership is not None and failover.mode is Mode.AUTOMATIC
 
     def _transfer_writer_for_spare(self, state: ArrayState, unwritten: Container[DeviceId]) -> None:
         """Only a node that runs the array can use or fail a spare that this node cannot reach."""

@@ -83,9 +83,11 @@ def standby_members(node: ReservationContext) -> set[DeviceId]:
 
 def _arrays_to_take_over(node: ReservationContext, candidate: NodeId) -> list[ArrayState]:
     cluster, name = node.stable_state.cluster, node.env.name_of(candidate)
-    groups = (group for group in cluster.failovers if is_candidate(cluster, group, name))
+    failovers = (
+        failover for failover in cluster.failovers if is_candidate(cluster, failover, name)
+    )
     return [
-        state for x in groups for array in x.arrays if (state := node.stable_state.array(array))
+        state for x in failovers for array in x.arrays if (state := node.stable_state.array(array))
     ]
 
 

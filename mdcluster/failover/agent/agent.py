@@ -3,7 +3,7 @@
 The daemon stays connected to the agent's socket. A newline on that connection means that the sender
 has changed its file: the daemon's plan or lease, or the agent's report.
 
-Any other connection carries one question. A `Spec` asks for the check of a group, and the `_KEY`
+Any other connection carries one question. A `Spec` asks for the check of a failover, and the `_KEY`
 constants in `records.py` describe the other questions.
 
 The agent ends when no daemon is connected and nothing runs.
@@ -47,14 +47,14 @@ from mdcluster.fence.service_locks import ServiceLocks
 log = logging.getLogger("mdcluster.daemon")
 
 TICK_S: Final = 0.25
-"""The agent's longest sleep while a group runs. Timers stand still in a suspended host, so a long
-sleep could miss the end of the service lease."""
-WAKE_DELAY_PER_GROUP_S: Final = 0.1
+"""The agent's longest sleep while a failover runs. Timers stand still in a suspended host, so a
+long sleep could miss the end of the service lease."""
+WAKE_DELAY_PER_FAILOVER_S: Final = 0.1
 SYSTEMD_WAIT_S: Final = 5.0
 FIRST_CONTACT_MS: Final = 5000
 REPLACEMENT_MS: Final = 3000
-"""After an upgrade, an agent with running groups restarts itself only if this much of the service
-lease is left."""
+"""After an upgrade, an agent with running failovers restarts itself only if this much of the
+service lease is left."""
 
 
 class Ending(Enum):
@@ -109,13 +109,15 @@ class Agent:
         task.add_done_callback(lambda _: self._wake.set())
 
     def _on_units_changed(self) -> None:
-        """Have every group check its units, after a delay that grows with the number of groups.
+        """Have every failover check its units, after a delay that grows with the number of
+        failovers.
 
-        Without the delay, each of the groups that start together would cause a check of all others.
+        Without the delay, each of the failovers that start together would cause a check of all
+        others.
         """
         if not self._is_wake_due:
             self._is_wake_due = True
-            delay_s = WAKE_DELAY_PER_GROUP_S * (len(self._live_runs) - 1)
+            delay_s = WAKE_DELAY_PER_FAILOVER_S * (len(self._live_runs) - 1)
             asyncio.get_running_loop().call_later(delay_s, self._wake_runs)
 
     def _wake_runs(self) -> None:
@@ -173,7 +175,7 @@ class Agent:
                 task.result()  # After a bug, the next agent goes on from the files.
 
     def _list_guests(self) -> None:
-        """Write the list of the groups' guests for libvirt's hook, if that list has changed.
+        """Write the list of the failovers' guests for libvirt's hook, if that list has changed.
 
         The hook lets a listed guest start only with the agent's permit.
         """
@@ -186,21 +188,25 @@ class Agent:
     def _steer_runs(self) -> None:
         jobs = {job.group: job for job in self._plan.jobs}
         ordered = {(job.group, job.epoch) for job in self._plan.jobs}
-        for group, run in [*self._runs.items()]:
-            if run.is_down and (group, run.progress.job.epoch) not in ordered:
-                del self._runs[group]
-        for group in jobs.keys() - self._runs.keys():
-            self._runs[group] = Run(self._host, self, Progress(jobs[group], self._plan.setup))
-            self._spawn(self._workers, self._runs[group].work())
+        for failover, run in [*self._runs.items()]:
+            if run.is_down and (failover, run.progress.job.epoch) not in ordered:
+                del self._runs[failover]
+        for failover in jobs.keys() - self._runs.keys():
+            self._runs[failover] = Run(self._host, self, Progress(jobs[failover], self._plan.setup))
+            self._spawn(self._workers, self._runs[failover].work())
         lease_ms = self._host.mailbox.lease_ms()
-        for group, run in self._runs.items():
+        for failover, run in self._runs.items():
             lost_arrays = self._is_alone and run.progress.setup.is_embedded
-            if self._is_rebooting or lost_arrays or (group, run.progress.job.epoch) not in ordered:
+            if (
+                self._is_rebooting
+                or lost_arrays
+                or (failover, run.progress.job.epoch) not in ordered
+            ):
                 action = Action.ABORT
             else:
-                run.want(jobs[group])
+                run.want(jobs[failover])
                 action = (
-                    jobs[group].escalated(Action.STOP if self._is_leaving else Action.RUN).action
+                    jobs[failover].escalated(Action.STOP if self._is_leaving else Action.RUN).action
                 )
             run.steer(action, self._plan.setup, lease_ms)
 
@@ -222,7 +228,8 @@ class Agent:
 
     def _specs(self) -> list[Spec]:
         running = (run.progress.job.spec for run in self._live_runs)
-        # A running group comes last, so that its unit files stay as they are until it has changed.
+        # A running failover comes last, so that its unit files stay as they are until it has
+        # changed.
         return [*reversed(dict.fromkeys(reversed((*self._plan.candidacies, *running))))]
 
     async def install_unit_files(self, spec: Spec) -> None:
@@ -290,8 +297,8 @@ class Agent:
         setup, only_fatal = self._host.mailbox.plan().setup, FATAL_KEY in request
         return await host_problems(self._host, setup, spec, running, only_fatal=only_fatal)
 
-    async def _migration_obstacle(self, group: str, peer: str) -> str:
-        if (run := self._runs.get(group)) is None or run.is_down:
+    async def _migration_obstacle(self, failover: str, peer: str) -> str:
+        if (run := self._runs.get(failover)) is None or run.is_down:
             return ""
         return await obstacles.of_move(self._host, self._commands, run.progress, peer)
 

@@ -1,4 +1,4 @@
-"""The change of a running group's services, and its undoing.
+"""The change of a running failover's services, and its undoing.
 
 * `Progress.job.spec` always lists every part that may exist, so a pause or a stop misses none.
   A change first stops the parts that leave, then replaces that list, and then starts the new parts.

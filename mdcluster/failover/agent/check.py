@@ -1,4 +1,4 @@
-"""The check that this host can run a group, and that nothing else starts its parts."""
+"""The check that this host can run a failover, and that nothing else starts its parts."""
 
 import os
 import re
@@ -27,11 +27,11 @@ _FILES_DEADLINE_MS: Final = 20_000
 async def host_problems(
     host: Host, setup: HostSetup, spec: Spec, running: Sequence[Spec], *, only_fatal: bool = False
 ) -> list[str]:
-    """Return this host's problems with running the group `spec`, each with advice on its cure.
+    """Return this host's problems with running the failover `spec`, each with advice on its cure.
 
-    `running` has the groups that run on this host. With `only_fatal`, return only the problems that
-    would make a start fail. Only then does the check also cover the start program's interpreter, a
-    missing Clevis for LUKS, and LVM's activation filter.
+    `running` has the failovers that run on this host. With `only_fatal`, return only the problems
+    that would make a start fail. Only then does the check also cover the start program's
+    interpreter, a missing Clevis for LUKS, and LVM's activation filter.
     """
     if invalid := [*spec_problems(spec, setup)]:
         return invalid
@@ -42,7 +42,7 @@ async def host_problems(
     found: list[Problem] = []
     try:
         found += await in_thread(_file_problems(host, setup, spec, running))
-        # `--failover` only warns of a missing interpreter, since other hosts may run the group.
+        # `--failover` only warns of a missing interpreter, since other hosts may run the failover.
         # That of the stop program keeps nothing from starting, so it must not refuse a move.
         if only_fatal:
             found += await in_thread(interpreter_problems(setup.start_program))
@@ -65,7 +65,7 @@ async def host_problems(
 
 
 async def address_claims(host: Host, setup: HostSetup, spec: Spec) -> list[str]:
-    """Return a warning for each of the group's addresses for which another host answers.
+    """Return a warning for each of the failover's addresses for which another host answers.
 
     These are only warnings, since the other host may be a proxy, or about to be retired.
     """
@@ -124,8 +124,8 @@ def _alias(volume: Volume) -> str:
 def _mount_problems(host: Host, volume: Volume, device: str, known: set[str]) -> Iterator[Problem]:
     """Yield this host's problems with mounting `device` on the volume's mount point.
 
-    `known` has the group's mount points, before and after the change that is being checked. If the
-    device is mounted on one of those, then being mounted already is not a problem.
+    `known` has the failover's mount points, before and after the change that is being checked. If
+    the device is mounted on one of those, then being mounted already is not a problem.
     """
     point, (own, others) = volume.mount_point, host.mount_points(device)
     path, unit_file = host.root / point[1:], f"etc/systemd/system/{mount_unit_name(point)}"
@@ -179,7 +179,7 @@ async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIt
     has_array = not spec.name or (host.root / host.device(spec.name, setup)[1:]).exists()
     names = "LoadState", "ActiveState", "Type", "RemainAfterExit", "ExecStart", "ConsistsOf"
     for name, found in (await systemd.show_shared(host, units, *names, "After")).items():
-        # The drop-ins of a group's present settings have an order of their own.
+        # The drop-ins of a failover's present settings have an order of their own.
         is_new = not systemd.has_drop_in(host, name)
         for later in units[units.index(name) + 1 :] if is_new else ():
             if later in found["After"].split() and not is_trigger(later):

@@ -1,4 +1,4 @@
-"""Watches whether clients could reach each group's addresses here. Every candidate does this."""
+"""Watches whether clients could reach each failover's addresses here. Every candidate does this."""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -16,7 +16,7 @@ SETTLE_MS: Final = 8000
 """A link's outage becomes a fault after this time. The host also stays unfit for this time after
 the outage has ended.
 
-So neither a short outage nor the reboot of a switch that serves all hosts moves a group.
+So neither a short outage nor the reboot of a switch that serves all hosts moves a failover.
 """
 
 
@@ -34,7 +34,7 @@ class LinkWatch:
         self._pending: Future[dict[Spec, str]] | None = None
 
     def poll(self, specs: Iterable[Spec], setup: HostSetup) -> None:
-        """Start a background check of the groups' network links if one is due, and record the
+        """Start a background check of the failovers' network links if one is due, and record the
         result of a check that has ended. This never waits."""
         now_ms = self._host.now_ms()
         if not (self._pending or setup.is_embedded) and now_ms >= self._asked_ms + POLL_MS:

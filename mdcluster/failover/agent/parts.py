@@ -1,4 +1,4 @@
-"""The parts that a group has on this host, and their order."""
+"""The parts that a failover has on this host, and their order."""
 
 from typing import NamedTuple
 
@@ -19,7 +19,7 @@ from mdcluster.failover.parts.users import OtherUsers
 
 
 class Selection(NamedTuple):
-    """The parts, such as mounts, addresses and units, that a change of a running group stops or
+    """The parts, such as mounts, addresses and units, that a change of a running failover stops or
     starts."""
 
     has_layers: bool
@@ -38,9 +38,9 @@ def require_valid(host: Host, setup: HostSetup, spec: Spec) -> None:
 def parts_of(
     host: Host, commands: Commands, run: GuestKeeper, selection: Selection | None = None
 ) -> list[Part]:
-    """Return a group's parts, such as its mounts, addresses and units, in their starting order.
+    """Return a failover's parts, such as its mounts, addresses and units, in their starting order.
 
-    `run` has the group's saved state on this host, and `selection` limits the parts. The list is
+    `run` has the failover's saved state on this host, and `selection` limits the parts. The list is
     empty until `run` has recorded its devices, since no part can exist before that.
     """
     progress = run.progress
@@ -70,7 +70,7 @@ def parts_of(
 
 
 async def stop_premature_units(parts: list[Part]) -> None:
-    """Stop the group's units if they run while one of its mounts is missing.
+    """Stop the failover's units if they run while one of its mounts is missing.
 
     They would go on writing to the directory that the mount is about to hide.
     """

@@ -1,4 +1,4 @@
-"""The phases of a group's run on this host, and all transitions between them. `Run` does the work.
+"""The phases of a failover's run on this host, and their transitions. `Run` does the work.
 
 An event without a transition is ignored. The agent repeats its order as an event at every tick.
 """
@@ -57,5 +57,5 @@ TRANSITIONS: Final[dict[RunPhase, dict[RunEvent, RunPhase]]] = {
     RunPhase.DOWN: {},
 }
 SERVING: Final = frozenset((RunPhase.STARTING, RunPhase.WATCHING, RunPhase.CHANGING))
-"""In these phases, the group's units may start and run."""
+"""In these phases, the failover's units may start and run."""
 FROZEN: Final = frozenset((RunPhase.PAUSING, RunPhase.PAUSED))

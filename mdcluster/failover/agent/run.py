@@ -1,4 +1,4 @@
-"""One epoch of a group on this host, from its start until it is down. `phases.py` has its table.
+"""One epoch of a failover on this host, from its start until it is down. `phases.py` has its table.
 
 * `steer` never waits, so no hung command delays a pause or a kill.
 * The progress is saved before a part starts, so the next agent knows what to stop.
@@ -41,13 +41,14 @@ CHANGING_POLL_S: Final = 0.5
 RETRY_MIN_S: Final = 0.05
 RETRY_MAX_S: Final = 2.0
 FAILING_STOP_MS: Final = 10_000
-"""How long a stop may keep failing before the group is reported as stuck."""
+"""How long a stop may keep failing before the failover is reported as stuck."""
 SLOW_STEP_MS: Final = 4000
 """A part's slow step is reported only after this time, since each report costs a commit."""
 
 
 class _Failures(NamedTuple):
-    """The attempts in a row that have failed to stop the same part of a group, such as a mount."""
+    """The attempts in a row that have failed to stop the same part of a failover, such as a
+    mount."""
 
     part: Part | None
     first_ms: int
@@ -60,7 +61,7 @@ class Supervisor(Protocol):
     async def install_unit_files(self, spec: Spec) -> None: ...
 
     async def notice_shutdown(self) -> None:
-        """If the host is shutting down, have every group that runs here stopped."""
+        """If the host is shutting down, have every failover that runs here stopped."""
 
 
 class Run:
@@ -93,18 +94,19 @@ class Run:
         """Remember `job` and wake the loop in `work`, if the job has newer services or gives this
         host a different role in a live migration.
 
-        The group changes to the newer services only after the present ones have been started.
+        The failover changes to the newer services only after the present ones have been started.
         """
         if job.revision > self._wanted.revision or job.assignment != self._wanted.assignment:
             self._wanted = job
             self.wake.set()
 
     def steer(self, action: Action, setup: HostSetup, known_lease_ms: int = 0) -> None:
-        """Start, pause, stop or kill the group's services, as `action` requires. This never waits.
+        """Start, pause, stop or kill the failover's services, as `action` requires. This never
+        waits.
 
         The daemon allows services to run only until the service lease ends. After that, `RUN`
         pauses them and `STOP` kills them. `known_lease_ms` is that end, as the agent has just read
-        it for all groups. If it has passed, the lease is read again before it counts as ended.
+        it for all failovers. If it has passed, the lease is read again before it counts as ended.
         """
         if self.is_down:
             return
@@ -193,7 +195,7 @@ class Run:
             self._update(state=ServiceState.STARTING, step=busy.step, detail=busy.outage)
 
     def _parts(self) -> list[Part]:
-        """Return the group's parts, such as its mounts, addresses and units.
+        """Return the failover's parts, such as its mounts, addresses and units.
 
         They remember earlier observations, such as a unit's crashes. So they are built anew only
         when the services, the host's settings, the devices, the start's error or the triggering
@@ -227,7 +229,7 @@ class Run:
             raise PartError(self._cannot_save)
 
     async def work(self) -> None:
-        """Repeat the step of the run's current phase until the group is down.
+        """Repeat the step of the run's current phase until the failover is down.
 
         Each step returns the delay before the next one. Setting `wake` ends that delay early.
         """
@@ -271,7 +273,7 @@ class Run:
         else:
             self.note_own_mounts()
             self._update(state=ServiceState.UP, detail="", start_error="")
-        # All groups poll at the same moments, so that they can share their queries to systemd.
+        # All failovers poll at the same moments, so that they can share their queries to systemd.
         return POLL_S - asyncio.get_running_loop().time() % POLL_S
 
     async def report_failure(self, detail: str) -> None:
@@ -299,7 +301,7 @@ class Run:
             self._update(is_started=True)
 
     async def start_parts(self, selection: Selection | None = None) -> list[Part]:
-        """Start the group's parts, such as its mounts, addresses and units, and return them.
+        """Start the failover's parts, such as its mounts, addresses and units, and return them.
 
         With a `selection`, only the selected parts are started.
         """
@@ -325,7 +327,8 @@ class Run:
         """Save the mount points that have appeared since the units or the start program were
         started.
 
-        The services will mount these on any host, so the group's configuration need not list them.
+        The services will mount these on any host, so the failover's configuration need not list
+        them.
         """
         if (before := self._points_before_services) is not None:
             self._points_before_services = None

@@ -1,4 +1,4 @@
-"""The search for mounts and volumes of a running group that the next owner need not set up."""
+"""The search for mounts and volumes of a running failover that the next owner need not set up."""
 
 import asyncio
 from contextlib import suppress
@@ -20,16 +20,16 @@ _LVM_WAIT_S: Final = 5.0
 class Transients:
     def __init__(self, host: Host) -> None:
         self._host, self._commands = host, host.commands_of("agent")
-        # By group: the UUIDs of the devices that were open, and the search among them.
+        # By failover: the UUIDs of the devices that were open, and the search among them.
         self._searches: dict[str, tuple[set[str], asyncio.Task[set[str] | None]]] = {}
 
     async def of(self, progress: Progress) -> Transient | None:
-        """Return the group's temporary mounts and LVM snapshots, which the next owner need not set
-        up.
+        """Return the failover's temporary mounts and LVM snapshots, which the next owner need not
+        set up.
 
         The mounts are those that the services have made, and read-only btrfs subvolumes. Return
-        None if the agent's record of the group (`progress`) shows that its start has not begun, or
-        if LVM fails or gives no answer in time.
+        None if the agent's record of the failover (`progress`) shows that its start has not begun,
+        or if LVM fails or gives no answer in time.
         """
         spec = progress.job.spec
         if not progress.devices or (snapshots := await self._snapshots(progress)) is None:
@@ -49,9 +49,9 @@ class Transients:
     async def _snapshots(self, progress: Progress) -> set[str] | None:
         """Return the LVM snapshots' names in /dev/mapper, or None if LVM fails or answers too late.
 
-        If the group's spec lists every mounted volume, return an empty set without asking LVM. LVM
-        reads the arrays, whose I/O may be held. So one search runs at a time for each group, and
-        its result is used until the open devices change.
+        If the failover's spec lists every mounted volume, return an empty set without asking LVM.
+        LVM reads the arrays, whose I/O may be held. So one search runs at a time for each failover,
+        and its result is used until the open devices change.
         """
         spec = progress.job.spec
         devices = devices_of(self._host, progress.setup, spec)
@@ -66,14 +66,14 @@ class Transients:
         known, task = self._searches.get(spec.name, (None, None))
         if task is None or (task.done() and (known != uuids or task.result() is None)):
             names = (one.name for one in spec.layers if one.kind is LayerKind.LVM)
-            groups = [VolumeGroup(self._commands, devices, name) for name in names]
-            known, task = self._searches[spec.name] = uuids, asyncio.create_task(_search(groups))
+            failovers = [VolumeGroup(self._commands, devices, name) for name in names]
+            known, task = self._searches[spec.name] = uuids, asyncio.create_task(_search(failovers))
         await asyncio.wait([task], timeout=_LVM_WAIT_S)
         found = task.result() if task.done() and known == uuids else None
         return None if found is None else {*found}
 
 
-async def _search(groups: list[VolumeGroup]) -> set[str] | None:
+async def _search(failovers: list[VolumeGroup]) -> set[str] | None:
     with suppress(PartError, OSError):
-        return {name for group in groups for name in await group.snapshots()}
+        return {name for failover in failovers for name in await failover.snapshots()}
     return None

@@ -1,7 +1,7 @@
 """A failover's libvirt guests: their start, stop and migration, and the copying of their files.
 
 A *bundle* holds one guest's definition, UEFI variables and TPM state. A *set* has a bundle for each
-guest of a group (a failover), and is named by the *digest* of its definitions. A *standby* is a
+guest of a failover, and is named by the *digest* of its definitions. A *standby* is a
 candidate that is not the owner.
 
 * The failover agent starts, watches and stops the guests (`part.py`). `reactions.py` decides what

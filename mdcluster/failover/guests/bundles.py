@@ -39,9 +39,9 @@ class Stamp(NamedTuple):
 
 def stamp_epoch(last_join_epoch: int, *, is_alone: bool) -> int:
     """Return the `Stamp.epoch` for the bundles that a host packs, so that they count as newer than
-    those of the group's earlier owners.
+    those of the failover's earlier owners.
 
-    `last_join_epoch` is that of the group's first array, and rises whenever a node starts the
+    `last_join_epoch` is that of the failover's first array, and rises whenever a node starts the
     array. During a live migration, two hosts have the arrays. The one that keeps them (`is_alone`)
     gets a higher epoch than the other, even if the other started them later.
     """

@@ -17,7 +17,7 @@ _SET_CACHE: Final = "set cache='none' with virsh edit"
 
 
 def is_on_arrays(path: str, spec: Spec) -> bool:
-    """Return whether the path is on the group's arrays, layers or mounts.
+    """Return whether the path is on the failover's arrays, layers or mounts.
 
     Only the path's name is examined, since a standby has none of the devices.
     """

@@ -1,4 +1,4 @@
-"""This host's copies of one group's bundles, and their transfer between hosts.
+"""This host's copies of one failover's bundles, and their transfer between hosts.
 
 A host offers the stamps of its sets, and the other fetches each bundle that is newer than its own.
 So a bundle may come from any host, in any order, and an older one never replaces a newer one.
@@ -60,7 +60,7 @@ Fetch = Callable[[str, str], Awaitable[Any]]
 
 
 class Copies:
-    """Packs, offers and fetches one group's bundles on this host. A bundle holds a guest's
+    """Packs, offers and fetches one failover's bundles on this host. A bundle holds a guest's
     definition, UEFI variables and TPM state, and a set has one bundle for each guest.
 
     All work on the files runs in one queue, so each step sees the results of the earlier ones.
@@ -69,23 +69,23 @@ class Copies:
     def __init__(
         self,
         state_dir: Path,
-        group: str,
+        failover: str,
         files: LibvirtFiles,
         workers: Workers,
         may_be_arriving: Callable[[str], bool] = lambda _: False,
     ) -> None:
         """`may_be_arriving` tells whether a guest's QEMU on this host may be a copy from a live
         migration that was never resumed. It may block."""
-        self.files, self._workers, self._group = files, workers, group
+        self.files, self._workers, self._failover = files, workers, failover
         self._may_be_arriving = may_be_arriving
-        self._store = Store(state_dir, group)
+        self._store = Store(state_dir, failover)
         self._packer = Packer(files, self._store)
         self.latest = ""
         """The digest of the set that was last packed here, or last fetched from another host."""
 
     async def in_thread(self, work: Callable[[], _T]) -> _T:
         try:
-            return await self._workers.run(f"guests/{self._group}", FILES_DEADLINE_MS, work)
+            return await self._workers.run(f"guests/{self._failover}", FILES_DEADLINE_MS, work)
         except OSError as error:
             raise GuestError(f"cannot copy the guests' files: {error}") from None
 
@@ -123,7 +123,7 @@ class Copies:
 
         A guest whose files on this host are not current keeps its bundle from the set `basis`,
         unless it is in `taken`, the guests whose files a command takes from this host. The guests
-        in `leaving`, which are being removed from the group, also keep their bundles, since the
+        in `leaving`, which are being removed from the failover, also keep their bundles, since the
         removal may be undone.
         """
 

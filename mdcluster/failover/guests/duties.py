@@ -29,15 +29,15 @@ log = logging.getLogger("mdcluster.daemon")
 
 
 class GuestKeeper(Protocol):
-    """The methods with which the failover agent saves its record of a group and its guests, for the
-    daemon to read and for a restarted agent to continue from. `Run` implements them."""
+    """The methods with which the failover agent saves its record of a failover and its guests, for
+    the daemon to read and for a restarted agent to continue from. `Run` implements them."""
 
     progress: Progress
 
     def note_guests(self, guests: tuple[GuestProgress, ...]) -> None: ...
 
     def record(self, **changes: Any) -> None:
-        """Set these fields of `progress`, the agent's record of the group, and save it. Raise
+        """Set these fields of `progress`, the agent's record of the failover, and save it. Raise
         `PartError` if it cannot be saved."""
 
 
@@ -55,7 +55,7 @@ class Duties:
 
     @property
     def assignment(self) -> Assignment:
-        """This host's task in a live migration, from the daemon's latest order for the group.
+        """This host's task in a live migration, from the daemon's latest order for the failover.
 
         It has a duty (such as to send or receive the guests), the turn that numbers that duty, and
         the peer. Without an order, the duty is `SHARE`: to keep the guests and start none. The

@@ -1,4 +1,4 @@
-"""The reasons on this host why a group's guests cannot migrate live."""
+"""The reasons on this host why a failover's guests cannot migrate live."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -16,8 +16,8 @@ PROGRAM_OBSTACLE: Final = "[failover] start_program cannot run on two hosts"
 
 
 async def of_sharing(host: Host, commands: Commands, progress: Progress) -> str:
-    """Return why the group of `progress` cannot be started on a second host for a live migration,
-    or ''.
+    """Return why the failover of `progress` cannot be started on a second host for a live
+    migration, or ''.
 
     The obstacles are a `[failover] start_program`, which cannot run on two hosts at once, a failure
     of LVM, and any logical volume that is not a plain linear or striped one.
@@ -49,8 +49,8 @@ def of_states(states: Mapping[str, State]) -> str:
 
 
 async def of_move(host: Host, commands: Commands, progress: Progress, peer: str) -> str:
-    """Return why a live migration to `peer` would fail for the guests of the group that `progress`
-    records, or ''. This changes nothing."""
+    """Return why a live migration to `peer` would fail for the guests of the failover that
+    `progress` records, or ''. This changes nothing."""
     if problem := await of_sharing(host, commands, progress):
         return problem
     program = progress.setup.virsh_program

@@ -42,8 +42,8 @@ class _Reading(NamedTuple):
 
 
 class Packer:
-    """Packs the definition, UEFI variables and TPM state of each of a group's guests into a bundle.
-    It reads a guest's files again only if they have changed."""
+    """Packs the definition, UEFI variables and TPM state of each of a failover's guests into a
+    bundle. It reads a guest's files again only if they have changed."""
 
     def __init__(self, files: LibvirtFiles, store: Store) -> None:
         self._files, self._store = files, store

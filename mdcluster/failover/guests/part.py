@@ -1,4 +1,4 @@
-"""The part that starts, watches and stops a group's guests.
+"""The part that starts, watches and stops a failover's guests.
 
 * A pause and a kill go to the processes, and only the processes show that a stop has ended.
 * A guest starts only after its bundle is restored, so never from old or blank files.
@@ -61,7 +61,7 @@ class Guests(Part):
     def __init__(
         self, host: Host, commands: Commands, keeper: GuestKeeper, guests: Sequence[str]
     ) -> None:
-        """`guests` are all of the group's, or those that a change of its settings adds or drops.
+        """`guests` are all of the failover's, or those that a change of its settings adds or drops.
         `keeper` saves their state."""
         self._host, self._commands, self._keeper, self._guests = host, commands, keeper, guests
         setup = keeper.progress.setup
@@ -164,11 +164,11 @@ class Guests(Part):
         return True
 
     def _align_notes(self, off: Sequence[str]) -> None:
-        """Add a saved record for each guest that is new to the group, and remove the records of the
-        guests that have been dropped from it.
+        """Add a saved record for each guest that is new to the failover, and remove the records of
+        the guests that have been dropped from it.
 
         A new guest in `off` stays shut down. The dropped guests are kept until the change of the
-        group's settings has ended, since it may be undone.
+        failover's settings has ended, since it may be undone.
         """
         known, listed = self._known, self._keeper.progress.job.spec.guests
         for guest in self._guests:
@@ -324,8 +324,9 @@ class Guests(Part):
     # --- stopping ----------------------------------------------------------------------------
 
     async def drop(self) -> None:
-        """Shut down the guests that a change of the group's settings removes. A guest that ignores
-        the request is killed early enough for the change to end within the failover's timeout."""
+        """Shut down the guests that a change of the failover's settings removes. A guest that
+        ignores the request is killed early enough for the change to end within the failover's
+        timeout."""
         self._permits.revoke(self._guests)
         timeout_ms = self._keeper.progress.setup.timeout_ms
         with suppress(TimeoutError):

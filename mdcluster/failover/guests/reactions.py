@@ -27,8 +27,8 @@ def reaction_to(condition: Condition | None, known: GuestProgress, now_ms: int) 
     """Return what the agent should do about a guest, given its condition and its saved state.
 
     `condition` is None if libvirt does not know the guest. libvirt's reason for a stop counts only
-    if the guest has run since this host last started the group. Otherwise, the reason is left over
-    from an earlier stop of the whole group.
+    if the guest has run since this host last started the failover. Otherwise, the reason is left
+    over from an earlier stop of the whole failover.
     """
     if condition is Condition.ACTIVE:
         return Reaction.NOTE_RUNNING
@@ -48,7 +48,7 @@ def recent_crashes(known: GuestProgress, now_ms: int) -> int:
 
 
 def statuses_of(run: Progress) -> tuple[GuestStatus, ...]:
-    """Return the states of the guests in the agent's record of a group, for the report to the
+    """Return the states of the guests in the agent's record of a failover, for the report to the
     writer.
 
     Guests that wait for their start and have had no error are left out, since each report costs a

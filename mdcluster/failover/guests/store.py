@@ -1,7 +1,7 @@
-"""Stores a group's bundles in the state directory, where only root can read them. All calls block.
+"""Stores a failover's bundles in the state directory, readable only by root. All calls block.
 
-guests/GROUP/DIGEST/GUEST    A set has a bundle for each guest, and appears all at once.
-guests/GROUP/applied/GUEST   libvirt's files here are at least as new as the bundle with
+guests/FAILOVER/DIGEST/GUEST    A set has a bundle for each guest, and appears all at once.
+guests/FAILOVER/applied/GUEST   libvirt's files here are at least as new as the bundle with
                              this stamp, because they were packed into it or restored from it.
 """
 
@@ -36,8 +36,8 @@ BundleSet = Mapping[str, Bundle]
 
 
 class Store:
-    def __init__(self, state_dir: Path, group: str) -> None:
-        self._directory = state_dir / "guests" / _plain(group)
+    def __init__(self, state_dir: Path, failover: str) -> None:
+        self._directory = state_dir / "guests" / _plain(failover)
         self._cache: dict[str, tuple[int, BundleSet]] = {}
 
     def bundle(self, digest: str, guest: str) -> Bundle | None:
@@ -114,18 +114,18 @@ class Store:
         return self._directory / "applied" / _plain(guest)
 
 
-def has_groups(state_dir: Path) -> bool:
+def has_failovers(state_dir: Path) -> bool:
     return any((state_dir / "guests").glob("*"))
 
 
-def prune_groups(state_dir: Path, kept: Container[str]) -> None:
+def prune_failovers(state_dir: Path, kept: Container[str]) -> None:
     for path in (state_dir / "guests").glob("*"):
         if path.name not in kept and all(map(_is_old, (path, *path.glob("*")))):
             shutil.rmtree(path, ignore_errors=True)
 
 
 def replace_file(path: Path, data: bytes, owner: tuple[int, int] | None = None) -> None:
-    """Replace a file atomically and durably. `owner` has the new file's user ID and group ID.
+    """Replace a file atomically and durably. `owner` has the new file's user ID and failover ID.
 
     A symbolic link in the file's place is not followed, since QEMU's user may own the directory.
     """

@@ -1,4 +1,4 @@
-"""Questions that many groups ask at about the same time, answered by one command.
+"""Questions that many failovers ask at about the same time, answered by one command.
 
 Every answer comes from a command that began after the question, so sharing makes none stale.
 """
@@ -56,5 +56,5 @@ class Batches(Generic[_Answer]):
                 batch.is_open = False
                 batch.task.cancel()
         if batch.task.exception() and batch.subjects != {*subjects}:
-            return await fetch(subjects)  # Another group's subject may have caused the error.
+            return await fetch(subjects)  # Another failover's subject may have caused the error.
         return {subject: batch.task.result()[subject] for subject in subjects}

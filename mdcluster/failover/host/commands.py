@@ -107,7 +107,7 @@ class Dialogue:
 
 
 class Commands:
-    """Runs the commands of one group, or those of the agent itself.
+    """Runs the commands of one failover, or those of the agent itself.
 
     A marker file names each running child, so that the next agent can find that child.
     """
@@ -125,7 +125,7 @@ class Commands:
         """Run a command that must not be killed halfway, such as fsck.
 
         The command keeps running if this call is cancelled or the agent ends. It starts only after
-        every command that `run_to_end` has started earlier for the same group has ended.
+        every command that `run_to_end` has started earlier for the same failover has ended.
         """
         while self._living(_Kind.LASTING):  # noqa: ASYNC110 - it may not be our child
             await asyncio.sleep(_POLL_S)
@@ -182,7 +182,7 @@ class Commands:
         return process.returncode
 
     def kill_leftovers(self) -> list[int]:
-        """Send SIGKILL to all running commands of the group, except those of `run_to_end`.
+        """Send SIGKILL to all running commands of the failover, except those of `run_to_end`.
 
         That includes the commands that cancelled calls and earlier agents have left behind. Return
         the IDs of the processes that were signalled, without waiting for their end.

@@ -50,7 +50,7 @@ class Host:
         return self.mailbox.lease_ms() - self.now_ms()
 
     def permit(self, spec: Spec) -> Path:
-        """Return the file without which systemd starts none of the group's units."""
+        """Return the file without which systemd starts none of the failover's units."""
         return self.mailbox.directory / f"{spec.name}.runs-here"
 
     def device(self, array: str, setup: HostSetup) -> str:

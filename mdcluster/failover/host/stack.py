@@ -1,4 +1,4 @@
-"""The devices above a group's arrays, as sysfs shows them. Nothing here waits for held I/O."""
+"""The devices above a failover's arrays, as sysfs shows them. Nothing here waits for held I/O."""
 
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -197,7 +197,7 @@ def _mounts(
 
 
 def _with_inner_mounts(found: Stack, devices: Devices, table: Sequence[Mount]) -> Stack:
-    """Add the mounts of other devices that lie inside the group's file systems."""
+    """Add the mounts of other devices that lie inside the failover's file systems."""
     ours = {x for one in (*devices.arrays, *devices.above()) for x in devices.mounts(one, table)}
     points = {str(one.point) for one in ours}
     inner = [

@@ -1,4 +1,4 @@
-"""Queries to systemd, and the runtime unit files that tie a group's units to its owner."""
+"""Queries to systemd, and the runtime unit files that tie a failover's units to its owner."""
 
 import asyncio
 import ctypes
@@ -45,8 +45,8 @@ async def show(commands: Commands, units: Sequence[str], *names: str) -> dict[st
 
 
 async def show_shared(host: Host, units: Sequence[str], *names: str) -> dict[str, Properties]:
-    """Return the properties `names` of each unit. Groups that ask for the same properties share one
-    call of `systemctl show`."""
+    """Return the properties `names` of each unit. Failovers that ask for the same properties share
+    one call of `systemctl show`."""
     commands = host.commands_of("agent")
     return await host.unit_queries.ask(names, units, lambda many: show(commands, many, *names))
 
@@ -111,7 +111,7 @@ def watch_units(root: Path, on_change: Callable[[], None]) -> None:
 
 
 class UnitFiles:
-    """Writes the groups' mount units and drop-ins to /run/systemd/system.
+    """Writes the failovers' mount units and drop-ins to /run/systemd/system.
 
     Every candidate installs them in advance, so that a move need not wait for systemd's slow
     reload.
@@ -124,8 +124,8 @@ class UnitFiles:
         self._lock = asyncio.Lock()
 
     async def install(self, specs: Iterable[Spec], setup: HostSetup) -> None:
-        """Write the unit files of the groups in `specs`, remove those of all others, and reload
-        systemd if needed. A group that is invalid with this host's settings (`setup`) loses its
+        """Write the unit files of the failovers in `specs`, remove those of all others, and reload
+        systemd if needed. A failover that is invalid with this host's settings (`setup`) loses its
         files too."""
         async with self._lock:
             wanted, present = await self._wanted(specs, setup), self._present()
@@ -147,7 +147,7 @@ class UnitFiles:
                 self._reload_due.unlink()
 
     async def has_installed(self, spec: Spec, setup: HostSetup) -> bool:
-        """Return whether systemd has this group's files, without looking at those of others."""
+        """Return whether systemd has this failover's files, without looking at those of others."""
         async with self._lock:
             try:
                 wanted = (await self._wanted([spec], setup)).items()

@@ -35,7 +35,7 @@ def difference(
     """Return the most serious difference between the recorded `services` and the LVM, LUKS and
     mounts that were `found` on the owner, or None.
 
-    A problem that must be fixed by hand comes first, then a needed array outside the group, then
+    A problem that must be fixed by hand comes first, then a needed array outside the failover, then
     anything else that is not recorded. `names` has all arrays of the cluster, and `taken` those
     that belong to any failover.
     """

@@ -1,11 +1,11 @@
-"""The order in which a group's file systems and bind mounts are mounted."""
+"""The order in which a failover's file systems and bind mounts are mounted."""
 
 from mdcluster.failover.model.records import Spec, Volume
 from mdcluster.failover.model.restarts import is_within
 
 
 def in_order(spec: Spec) -> list[Volume]:
-    """Return the group's mounts in the order of mounting, each after the mounts that it needs.
+    """Return the failover's mounts in the order of mounting, each after the mounts that it needs.
 
     As far as that order allows, file systems come before bind mounts.
     """
@@ -32,7 +32,7 @@ def copy_of(spec: Spec, point: str, bind: Volume) -> str:
     """Return the path at which the bind mount `bind` shows the mount point `point` again.
 
     Return '' unless `point` lies inside the source of `bind`, and that path is also one of the
-    group's mount points.
+    failover's mount points.
     """
     copy = bind.mount_point + point.removeprefix(bind.array)
     is_inside = bind.is_bind and is_within(point, bind.array) and point != bind.array

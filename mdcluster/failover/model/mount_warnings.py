@@ -10,7 +10,7 @@ from typing import Final
 
 from mdcluster.control.forecast import first_few
 from mdcluster.core.model.failover import FailoverConfig
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.status.views import array_states
 
@@ -29,8 +29,8 @@ def are_nested(first: str, second: str) -> bool:
 
 def mount_warnings(config: FailoverConfig, view: NodeView) -> Iterator[str]:
     """Yield a warning for each mount point of `config` that is probably a mistake: a new one that
-    has a comma or hides files of the host, or any that is nested with another group's."""
-    old = group_of(view.cluster, config.services.volumes[0].array)
+    has a comma or hides files of the host, or any that is nested with another failover's."""
+    old = failover_of(view.cluster, config.services.volumes[0].array)
     known = old.config.services.mount_points if old else ()
     for point in (one for one in config.services.mount_points if one not in known):
         if "," in point:
@@ -41,13 +41,13 @@ def mount_warnings(config: FailoverConfig, view: NodeView) -> Iterator[str]:
 
 
 def _nesting_warnings(config: FailoverConfig, view: NodeView) -> Iterator[str]:
-    """Yield a warning for each mount point of `config` that is nested with another group's.
+    """Yield a warning for each mount point of `config` that is nested with another failover's.
 
-    Unchanged mount points count too, because new candidates can bring two groups onto one host.
+    Unchanged mount points count too, because new candidates can bring two failovers onto one host.
     """
     key, voters = config.services.volumes[0].array, [one.name for one in view.cluster.voters]
     names = {state.uuid: state.name for state in array_states(view)}
-    for other in (group for group in view.cluster.failovers if group.key != key):
+    for other in (failover for failover in view.cluster.failovers if failover.key != key):
         name = names.get(other.key, other.key)
         shared = [x for x in config.nodes or voters if x in (other.config.nodes or voters)]
         pairs = product(config.services.mount_points, other.config.services.mount_points)

@@ -1,4 +1,4 @@
-"""Validation and escaping of a group's names, which come from the network."""
+"""Validation and escaping of a failover's names, which come from the network."""
 
 import ipaddress
 import os
@@ -19,7 +19,7 @@ _UNIT_CHARS: Final = r"(?:[\w:.-]|\\x[0-9a-f]{2})"
 _UNIT: Final = re.compile(
     rf"\w{_UNIT_CHARS}*(@{_UNIT_CHARS}+)?\.(service|timer|socket|path)", re.ASCII
 )
-"""The unit names that a group may have. Units of other types start services that the agent would
+"""The unit names that a failover may have. Units of other types start services that the agent would
 not know, and so would not freeze."""
 _UNIT_CHARS_MAX: Final = 250
 _SYSTEM_DIRECTORY: Final = re.compile(
@@ -69,8 +69,8 @@ def _escaped(text: str) -> str:
 
 
 def spec_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
-    """Yield a problem for each invalid name in the group, and for each service that this host's
-    setup cannot run. A group with such a problem must not reach a unit file or a command."""
+    """Yield a problem for each invalid name in the failover, and for each service that this host's
+    setup cannot run. A failover with such a problem must not reach a unit file or a command."""
     for volume in spec.volumes:
         yield from _volume_problems(volume)
         if volume.is_bind and not (

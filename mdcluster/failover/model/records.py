@@ -22,16 +22,16 @@ MAPPER: Final = layout.MAPPER
 FATAL_KEY: Final = "only_fatal"
 """The key that asks a check only for the problems that would make a start fail."""
 CLAIMS_KEY: Final = "claims"
-"""The key of the question whether other hosts use a group's addresses. The answer has it too."""
+"""The key of the question whether other hosts use a failover's addresses. The answer has it too."""
 MIGRATION_KEY: Final = "migration"
-"""The key of the question why a group's guests could not migrate to a given node.
+"""The key of the question why a failover's guests could not migrate to a given node.
 
 The answer has the same key.
 """
 USERS_KEY: Final = "users"
-"""The key of the question for other users of a group's arrays. The answer has it too."""
+"""The key of the question for other users of a failover's arrays. The answer has it too."""
 TRANSIENT_KEY: Final = "transient"
-"""The key of the question for a group's `Transient`. The answer has it too."""
+"""The key of the question for a failover's `Transient`. The answer has it too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +67,8 @@ class Volume(NamedTuple):
 
 
 class Spec(NamedTuple):
-    """A group's `Services` as the agent needs them: arrays are given by name instead of by ID, and
-    unit names have their suffix."""
+    """A failover's `Services` as the agent needs them: arrays are given by name instead of by ID,
+    and unit names have their suffix."""
 
     volumes: tuple[Volume, ...] = ()
     address: str = ""
@@ -98,14 +98,14 @@ class Spec(NamedTuple):
     def managed(self) -> tuple[str, ...]:
         """The arrays on which the agent may set up mounts or layers (LUKS and LVM).
 
-        If the group has any layer, these are all of its arrays. Otherwise they are the arrays that
-        are mounted, as a whole or by a partition.
+        If the failover has any layer, these are all of its arrays. Otherwise they are the arrays
+        that are mounted, as a whole or by a partition.
         """
         mounted = {one.array.partition("/")[0] for one in self.mounts}
         return tuple(array for array in self.arrays if self.layers or array in mounted)
 
     def file_system_of(self, path: str) -> Volume | None:
-        """Return the group's innermost mount that contains `path`. Bind mounts do not count."""
+        """Return the failover's innermost mount that contains `path`. Bind mounts do not count."""
         above = (x for x in self.mounts if not x.is_bind and is_within(path, x.mount_point))
         return max(above, key=lambda one: len(one.mount_point), default=None)
 
@@ -152,8 +152,8 @@ class Assignment(NamedTuple):
 
 
 class Job(NamedTuple):
-    """The daemon's latest order to the agent for one group: whether to run, stop or abort it, and
-    which services it has."""
+    """The daemon's latest order to the agent for one failover: whether to run, stop or abort it,
+    and which services it has."""
 
     group: str
     epoch: int
@@ -173,10 +173,11 @@ class Job(NamedTuple):
 
 
 class GuestOrder(NamedTuple):
-    """The addition to a `Job` that the agent needs to start the group's guests (virtual machines).
+    """The addition to a `Job` that the agent needs to start the failover's guests (virtual
+    machines).
 
     The daemon adds it to the plan once it has tried to fetch the guests' latest bundles from the
-    group's former host. A bundle has all that a guest needs to start, apart from its disks.
+    failover's former host. A bundle has all that a guest needs to start, apart from its disks.
     """
 
     group: str
@@ -189,7 +190,7 @@ class Plan(NamedTuple):
     """The file in which the daemon tells the agent what to run, and with which settings."""
 
     setup: HostSetup = HostSetup()
-    candidacies: tuple[Spec, ...] = ()  # the groups that may come to this host
+    candidacies: tuple[Spec, ...] = ()  # the failovers that may come to this host
     jobs: tuple[Job, ...] = ()
     reboot_reason: str = ""
     guest_orders: tuple[GuestOrder, ...] = ()
@@ -211,7 +212,8 @@ class Trigger(NamedTuple):
 
 
 class Transient(NamedTuple):
-    """The mounts and snapshots on a running group's arrays that the next owner need not set up."""
+    """The mounts and snapshots on a running failover's arrays that the next owner need not set
+    up."""
 
     mount_points: tuple[str, ...] = ()  # The services mount these by themselves.
     devices: tuple[str, ...] = ()  # LVM's snapshots, by their names in `MAPPER`
@@ -260,14 +262,15 @@ class Progress(NamedTuple):
 
 
 class Unfit(NamedTuple):
-    """A group's name, and why clients could not reach that group's addresses on this host."""
+    """A failover's name, and why clients could not reach that failover's addresses on this host."""
 
     name: str
     detail: str
 
 
 class Report(NamedTuple):
-    """The file in which the agent saves each group's state, for the daemon and the next agent."""
+    """The file in which the agent saves each failover's state, for the daemon and the next
+    agent."""
 
     runs: tuple[Progress, ...] = ()
     is_leaving: bool = False

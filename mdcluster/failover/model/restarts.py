@@ -57,10 +57,10 @@ def remounted(old: Table, new: Table, adopted: Collection[str]) -> set[str]:
 
 
 def restarts_units(old: Table, new: Table, adopted: Collection[str]) -> bool:
-    """Return whether the change from `old` to `new` must restart the group's units.
+    """Return whether the change from `old` to `new` must restart the failover's units.
 
-    It must if a file system that stays in the group is unmounted for a moment, or changes its mount
-    point. `adopted` has the mount points at which the change is in effect already.
+    It must if a file system that stays in the failover is unmounted for a moment, or changes its
+    mount point. `adopted` has the mount points at which the change is in effect already.
     """
     left = {old[point].name for point in old if point not in new and point not in adopted}
     joined = {new[point].name for point in new if point not in old and point not in adopted}

@@ -1,7 +1,7 @@
 """The layers and mounts that `--failover` takes from the node where they are mounted.
 
 It takes an array's mounts only if the command names one of their mount points, or says
-`--mount=auto`. Without that, the group's own units may be the ones that mount them.
+`--mount=auto`. Without that, the failover's own units may be the ones that mount them.
 """
 
 from dataclasses import replace
@@ -29,14 +29,14 @@ MOUNT_FIRST: Final = "activate the arrays on one node, mount every volume, and g
 
 
 class Outsider(NamedTuple):
-    """An array that is not the group's, although the group's files depend on it."""
+    """An array that is not the failover's, although the failover's files depend on it."""
 
     device: str  # its name in the kernel
-    mount_point: str = ""  # where it is mounted inside the group's mounts; '' if a layer uses it
+    mount_point: str = ""  # where it is mounted inside the failover's mounts; '' if a layer uses it
 
 
 class Stack(NamedTuple):
-    """The layers (LUKS devices and volume groups) and mounts on a group's arrays on one node.
+    """The layers (LUKS devices and volume groups) and mounts on a failover's arrays on one node.
     Arrays are given by their names."""
 
     layers: tuple[Layer, ...] = ()
@@ -75,7 +75,7 @@ class Stack(NamedTuple):
 def with_stack(
     new: Services, old: Services, args: FailoverArgs, found: Stack, names: ArrayNames
 ) -> Services:
-    """Return `new` completed with the group's LVM and LUKS layers and its other mounts.
+    """Return `new` completed with the failover's LVM and LUKS layers and its other mounts.
 
     `new` has only the mounts of whole arrays. The rest comes from `found` if the command has
     `--mount=auto` or names a point that is mounted there, and otherwise from the stored `old`.
@@ -194,7 +194,7 @@ def _following(bind: Bind, old: Services, new: Services) -> Bind | None:
 def _with_known_options(
     merged: Services, new: Services, old: Services, *, is_auto: bool
 ) -> Services:
-    """Return `merged`, the group's complete new services, with the stored options for each mount
+    """Return `merged`, the failover's complete new services, with the stored options for each mount
     point that `old` has already.
 
     With `--mount=auto` (`is_auto`), a mount also gets the flags that it has gained since it was

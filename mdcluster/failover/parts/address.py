@@ -1,4 +1,4 @@
-"""The part that keeps a group's floating address on this host."""
+"""The part that keeps a failover's floating address on this host."""
 
 import asyncio
 from concurrent.futures import Future

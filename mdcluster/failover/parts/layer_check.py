@@ -1,4 +1,4 @@
-"""The check that this host can open a group's layers unattended, and does not do so at boot."""
+"""The check that this host can open a failover's layers unattended, and does not do so at boot."""
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -29,9 +29,9 @@ _RELOAD: Final = "run systemctl daemon-reload"
 async def layer_problems(
     host: Host, setup: HostSetup, spec: Spec, *, is_running: bool
 ) -> AsyncIterator[Problem]:
-    """Yield this host's problems with opening the group's LUKS devices and volume groups.
+    """Yield this host's problems with opening the failover's LUKS devices and volume groups.
 
-    If the group `is_running` here, its arrays are not read, since their I/O may be held.
+    If the failover `is_running` here, its arrays are not read, since their I/O may be held.
     """
     for text in name_clashes(host, setup, spec):
         yield text
@@ -54,7 +54,8 @@ async def layer_problems(
 
 
 async def layer_obstacles(run: Run, root: Path, spec: Spec) -> list[str]:
-    """Return the reasons, beyond `layer_problems`, why the group's LUKS or LVM would not open here.
+    """Return the reasons, beyond `layer_problems`, why the failover's LUKS or LVM would not open
+    here.
 
     These are a missing Clevis, and LVM's activation filter, which is read with the command runner
     `run`. Earlier releases have accepted such hosts, so `mdcadm --failover` only warns of them.
@@ -75,10 +76,10 @@ async def layer_obstacles(run: Run, root: Path, spec: Spec) -> list[str]:
 
 
 async def layer_advice(run: Run, root: Path, spec: Spec) -> list[str]:
-    """Return warnings about this host's LVM settings that need not keep the group from starting.
+    """Return warnings about this host's LVM settings that need not keep the failover from starting.
 
     They concern an activation filter that depends on tags, and a devices file that lacks one of the
-    group's physical volumes. `run` runs the LVM commands that read the settings.
+    failover's physical volumes. `run` runs the LVM commands that read the settings.
     """
     if not (groups := _volume_groups(root, spec)):
         return []

@@ -1,7 +1,7 @@
-"""The LUKS devices and volume groups between a group's arrays and its file systems.
+"""The LUKS devices and volume groups between a failover's arrays and its file systems.
 
 * systemd opens a LUKS device from the host's /etc/crypttab, so mdcluster never sees a key.
-* LVM is shown only the group's own devices. It then neither waits for another array's held I/O,
+* LVM is shown only the failover's own devices. It then neither waits for another array's held I/O,
   nor needs an entry in the host's devices file.
 * The stop only removes mappings. `vgchange` and `cryptsetup` would first read their metadata,
   which hangs or fails once the storage is gone.
@@ -28,11 +28,11 @@ def devices_of(host: Host, setup: HostSetup, spec: Spec) -> Devices:
 
 
 def name_clashes(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
-    """Yield a problem for each name of the group that a device-mapper device outside the group's
-    arrays already uses.
+    """Yield a problem for each name of the failover that a device-mapper device outside the
+    failover's arrays already uses.
 
     The names are those of the LUKS devices, the volume groups and the volumes in /dev/mapper. A
-    group without LUKS or LVM is not checked.
+    failover without LUKS or LVM is not checked.
     """
     devices, clashes = devices_of(host, setup, spec), set[str]()
     paths = {MAPPER + one.name for one in spec.layers if one.kind is LayerKind.LUKS}

@@ -42,12 +42,13 @@ class Mount(Part):
     def _has_read_only_device(self) -> bool:
         return read_attribute(self._host.block_dir(self._device), "ro") == "1"
 
-    def _inner_mount_of_other_group(self) -> str:
-        """Return a mount point below this one on which another group has its file system, or ''."""
-        groups = (
+    def _inner_mount_of_other_failover(self) -> str:
+        """Return a mount point below this one on which another failover has its file system, or
+        ''."""
+        failovers = (
             {x.mount_point for x in job.spec.volumes} for job in self._host.mailbox.plan().jobs
         )
-        theirs = {point for points in groups if self._point not in points for point in points}
+        theirs = {point for points in failovers if self._point not in points for point in points}
         mounted = theirs & self._host.mount_points(self._device)[1]
         return min((point for point in mounted if point.startswith(f"{self._point}/")), default="")
 
@@ -60,9 +61,9 @@ class Mount(Part):
         self._had_read_only_device = self._has_read_only_device
         try:
             await self._prepare()
-            # The other group's services would go on writing, but into this file system. That group
-            # may have started during fsck, so this check comes last.
-            if inner := self._inner_mount_of_other_group():
+            # The other failover's services would go on writing, but into this file system. That
+            # failover may have started during fsck, so this check comes last.
+            if inner := self._inner_mount_of_other_failover():
                 raise PartError(
                     f"mounting {self._point} would hide {inner}, which another failover uses; "
                     "give them separate --candidates"
@@ -102,7 +103,7 @@ class Mount(Part):
     async def _check(self) -> None:
         """Run fsck, and raise `PartError` if the file system needs a manual repair.
 
-        fsck is not ended when the group pauses because this host's lease has run out, since the
+        fsck is not ended when the failover pauses because this host's lease has run out, since the
         array holds its I/O meanwhile.
         """
         self.step = f"checking the file system of {self._point} with fsck"
@@ -141,7 +142,7 @@ class Mount(Part):
         self._watch.stop()
         await self._commands.interrupt()  # After SIGKILL, e2fsck would leave its MMP mark behind.
         # A stop of this mount's unit would also stop the inner mount, even after a refused start.
-        spares_inner = not self.is_mounted and self._inner_mount_of_other_group()
+        spares_inner = not self.is_mounted and self._inner_mount_of_other_failover()
         if not spares_inner and self._point not in self._host.mount_points(self._device)[1]:
             await self._unmount()
         mounted = self._host.mount_points(self._device)[0]

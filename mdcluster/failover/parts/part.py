@@ -1,4 +1,4 @@
-"""The interface of the parts of a running group.
+"""The interface of the parts of a running failover.
 
 Every step may be repeated, since an agent can die at any point.
 """
@@ -7,11 +7,11 @@ from mdcluster.errors import MdclusterError
 
 
 class PartError(MdclusterError):
-    """A part of a group, such as a mount or an address, has failed, or did not start or stop."""
+    """A part of a failover, such as a mount or an address, has failed, or did not start or stop."""
 
 
 class Part:
-    """One piece of a running group, such as a mount, an address or the units.
+    """One piece of a running failover, such as a mount, an address or the units.
 
     `pause`, `resume` and `kill` must return at once, even if the storage or systemd hangs.
     """
@@ -19,7 +19,7 @@ class Part:
     step = ""
     """The part's current work, in words for the status, if that work may take long, as fsck may."""
     outage = ""
-    """The fault that has made `step` necessary. It is reported, but does not move the group."""
+    """The fault that has made `step` necessary. It is reported, but does not move the failover."""
 
     async def start(self) -> None:
         raise NotImplementedError
@@ -28,7 +28,8 @@ class Part:
         raise NotImplementedError
 
     async def drop(self) -> None:
-        """Stop this part while the group's remaining parts keep running, or raise `PartError`."""
+        """Stop this part while the failover's remaining parts keep running, or raise
+        `PartError`."""
         await self.stop()
 
     async def is_up(self) -> bool:

@@ -13,7 +13,7 @@ class NotBegunError(PartError):
 
 
 def described(spec: Spec) -> dict[str, str]:
-    """Return the environment variables that tell the start and stop programs the group's arrays,
+    """Return the environment variables that tell the start and stop programs the failover's arrays,
     mounts, addresses and units. The device paths are not among them."""
     volumes = [one for one in spec.volumes if not one.is_bind]
     return {

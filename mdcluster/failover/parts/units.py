@@ -1,4 +1,4 @@
-"""The part that runs and watches a group's systemd units."""
+"""The part that runs and watches a failover's systemd units."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -20,7 +20,7 @@ _WORKING_CPU_SHARE: Final = 0.1
 
 
 class Units(Part):
-    """The part that runs some or all of a group's units, and the services that those trigger."""
+    """The part that runs some or all of a failover's units, and the services that those trigger."""
 
     def __init__(
         self, host: Host, commands: Commands, progress: Progress, units: Sequence[str] = ()
@@ -75,8 +75,8 @@ class Units(Part):
     def _require_progress(self, name: str, unit: systemd.Properties) -> None:
         """Raise `PartError` if the unit's start has been idle for `[failover] timeout_ms`.
 
-        Idle means no I/O on the group's devices and hardly any CPU time, so a log recovery is not
-        idle. A start that has its own timeout is left to systemd.
+        Idle means no I/O on the failover's devices and hardly any CPU time, so a log recovery is
+        not idle. A start that has its own timeout is left to systemd.
         """
         if unit["ActiveState"] == "activating" and unit["TimeoutStartUSec"] != "infinity":
             return

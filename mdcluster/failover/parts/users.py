@@ -1,4 +1,4 @@
-"""The programs, mounts and loop devices that use a group's arrays, but are not its services.
+"""The programs, mounts and loop devices that use a failover's arrays, but are not its services.
 
 A planned move asks for their names first. A stop ends them, since they would keep the arrays from
 leaving this host. As in a shutdown, the daemon and the programs that the host needs are spared.
@@ -36,10 +36,10 @@ _GUEST_CGROUP: Final = re.compile(r"machine\.slice|docker(-\w+\.scope)?|lxc\.pay
 
 
 class OtherUsers(Part):
-    """The part that, in a group's stop, ends whatever still uses the arrays after the services.
+    """The part that, in a failover's stop, ends whatever still uses the arrays after the services.
 
-    It ends such processes, and removes stray mounts and loop devices, before the group's own file
-    systems are unmounted. It does nothing at the start.
+    It ends such processes, and removes stray mounts and loop devices, before the failover's own
+    file systems are unmounted. It does nothing at the start.
     """
 
     def __init__(self, host: Host, commands: Commands, progress: Progress) -> None:
@@ -61,8 +61,8 @@ class OtherUsers(Part):
         return True
 
     async def names(self) -> list[str]:
-        """Describe each process, mount and loop device that would still use the group's arrays
-        after its services have stopped, and each of the group's mounts that another mount
+        """Describe each process, mount and loop device that would still use the failover's arrays
+        after its services have stopped, and each of the failover's mounts that another mount
         covers."""
         listed = self._units if self._setup.has_systemd else ()
         # Every move waits for this answer, so systemd is asked only about what has been found.
@@ -110,21 +110,21 @@ class OtherUsers(Part):
 
     def _processes(self) -> list[Process]:
         stack = Stack(self._proc_host, map(self._host.block_dir, self._arrays))
-        inner = stack.inner_mounts(self._host.root / "proc/self", self._points_of_other_groups())
+        inner = stack.inner_mounts(self._host.root / "proc/self", self._points_of_other_failovers())
         programs = processes(self._proc_host, Role.PROGRAM)
         found = (one for one in programs if stack.is_used_by(one) or stack.uses_mounts(one, inner))
         return sorted(found, key=lambda one: one.pid)
 
     def _other_mounts(self, stack: Stack) -> list[str]:
         points = _points_to_unmount(
-            stack, self._host.root / "proc/self", self._points_of_other_groups()
+            stack, self._host.root / "proc/self", self._points_of_other_failovers()
         )
         return [point for point in points if point not in self._points]
 
-    def _points_of_other_groups(self) -> set[str]:
-        """Return the mount points of the other groups on this host.
+    def _points_of_other_failovers(self) -> set[str]:
+        """Return the mount points of the other failovers on this host.
 
-        They may lie inside this group's mounts, but this group's stop must leave them alone.
+        They may lie inside this failover's mounts, but this failover's stop must leave them alone.
         """
         jobs = self._host.mailbox.plan().jobs
         return {one.mount_point for job in jobs for one in job.spec.volumes} - self._points
@@ -136,8 +136,8 @@ class OtherUsers(Part):
         return await systemd.stopped_with(self._commands, units)
 
     async def own_units(self) -> set[str]:
-        """Return the units that count as the group's own: those that systemd stops with its units,
-        and those that systemd both starts and stops with its units or mounts."""
+        """Return the units that count as the failover's own: those that systemd stops with its
+        units, and those that systemd both starts and stops with its units or mounts."""
         if not (dependents := await self._dependent_units()):
             return set()
         kinds = "Wants", "Requires", "BindsTo"
@@ -148,11 +148,11 @@ class OtherUsers(Part):
         )
 
     async def _possible_services(self, users: list[Process]) -> list[Process]:
-        """Return those of `users`, the processes that use the arrays, that the group's services may
-        have started outside their units.
+        """Return those of `users`, the processes that use the arrays, that the failover's services
+        may have started outside their units.
 
         With `[failover] start_program`, these are all that have no terminal. Otherwise they are the
-        containers and virtual machines, provided that one of the group's units starts any.
+        containers and virtual machines, provided that one of the failover's units starts any.
         """
         if self._setup.start_program:  # Its services could be any process without a terminal.
             return [one for one in users if stat_fields(one.path)[4:5] == ["0"]]
@@ -176,8 +176,8 @@ class OtherUsers(Part):
             await asyncio.sleep(POLL_S)
 
     async def _runs_guests(self) -> bool:
-        """Return whether the `ExecStart=` of one of the group's units names docker, podman, virsh,
-        machinectl or lxc. Their containers and machines run outside the unit's cgroup."""
+        """Return whether the `ExecStart=` of one of the failover's units names docker, podman,
+        virsh, machinectl or lxc. Their containers and machines run outside the unit's cgroup."""
         if not self._spec.units:
             return False
         units = await systemd.show(self._commands, self._spec.units, "ExecStart")
@@ -185,7 +185,7 @@ class OtherUsers(Part):
 
     async def _stop_dependent_units(self, users: list[Process]) -> None:
         """Have systemd stop each unit that contains one of the processes `users` and that depends
-        on the group's units or mounts. Do nothing once `kill` has been called."""
+        on the failover's units or mounts. Do nothing once `kill` has been called."""
         units = await self._dependent_units() & {unit for one in users for unit in one.units}
         if units and not self._is_forced:
             self._stopping_units = units

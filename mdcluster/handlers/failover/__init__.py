@@ -1,12 +1,12 @@
 """The failover verbs: check the candidates, commit the change, and wait for its result.
 
-The source calls a failover a *group*. Start with `commands.py`, which answers each verb and its dry
-run. `goals.py` decides when a command has its result.
+Start with `commands.py`, which answers each verb and its dry run. `goals.py` decides when a command
+has its result.
 
 `configuring.py` runs the checks of `--failover`. `stacks.py` finds the layers and mounts on the
 arrays, `candidates.py` asks each candidate whether it could run the services, and `guests.py` has
-the guests copied and checked. For a running group, `live_changes.py` lists the arrays to activate
-and the services that would restart.
+the guests copied and checked. For a running failover, `live_changes.py` lists the arrays to
+activate and the services that would restart.
 
 Before a planned move, `users.py` asks the owner for other users of the arrays, and `migrations.py`
 asks whether the guests can migrate live.

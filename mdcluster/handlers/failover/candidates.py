@@ -1,4 +1,4 @@
-"""The check that every candidate can run a group's services."""
+"""The check that every candidate can run a failover's services."""
 
 import asyncio
 import json
@@ -10,7 +10,7 @@ from typing import Final
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.failover import Bind, FailoverConfig, Services, Volume
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.model import layout
 from mdcluster.failover.model.values import NFS_UNIT
@@ -23,9 +23,9 @@ _CHECK_TIMEOUT_S: Final = 30.0
 async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
     """Ask the candidates whether they could run `config`, and return each problem once, with the
     names of the nodes that have it. The owner is asked only if its services would change."""
-    group = group_of(cluster, config.services.volumes[0].array)
-    is_same = group and group.config.services == config.services
-    owners = (group.ownership.owner.node,) if is_same and group and group.ownership else ()
+    failover = failover_of(cluster, config.services.volumes[0].array)
+    is_same = failover and failover.config.services == config.services
+    owners = (failover.ownership.owner.node,) if is_same and failover and failover.ownership else ()
     voters = [voter for voter in candidates_of(cluster, config) if voter.node not in owners]
     answers = await asyncio.gather(*(_ask(calls, voter, config.services) for voter in voters))
     return merged(voters, answers)
@@ -43,7 +43,7 @@ async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
     # The check needs all layers at once. If they do not fit, the doctor and the forecast remain.
     if services.layers and len(parts := arguments(_storage_only(services))) == 1:
         questions["failover_layer_check"] = parts[0]
-    # The owner of a group answers for its address, so only a new address has to be free.
+    # The owner of a failover answers for its address, so only a new address has to be free.
     known = {
         x.partition("/")[0] for one in cluster.failovers for x in one.config.services.addresses
     }

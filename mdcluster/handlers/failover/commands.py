@@ -14,7 +14,7 @@ from mdcluster.core.events import ChangeRequested
 from mdcluster.core.model.failover import Mode, Phase, Stage
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.reasons import Code, Reason, ReplyState
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.handlers.failover import migrations
@@ -29,13 +29,13 @@ from mdcluster.status.failover.reports import info_of, infos
 from mdcluster.status.views import WRITER_ROLE
 
 _STEP_TIMEOUT_S: Final = 600.0
-"""How long a command waits for one step of a group that reports no problem. Such a step may be as
-slow as a database's recovery."""
+"""How long a command waits for one step of a failover that reports no problem. Such a step may be
+as slow as a database's recovery."""
 _PROBLEM_TIMEOUT_S: Final = 10.0
-"""How long a command waits for a group that reports a problem. The problem may pass, since the
+"""How long a command waits for a failover that reports a problem. The problem may pass, since the
 other candidates are tried, and a failed stop is repeated."""
 _NO_CANDIDATE_TIMEOUT_S: Final = 2.0
-"""How long a command waits for a group that runs well but cannot move. A new writer knows of no
+"""How long a command waits for a failover that runs well but cannot move. A new writer knows of no
 ready candidate until the first reports arrive."""
 
 
@@ -79,7 +79,7 @@ class FailoverCommands:
         await self._proposals.propose(verb, args, relay, checked.changes)
         warnings += self._proposals.warnings_of(args.proposal)
         await self._committed_view(args.proposal)
-        goals = self._goals(verb, args) | goals  # A group may just have come to a drained node.
+        goals = self._goals(verb, args) | goals  # A failover may just have come to a drained node.
         results = [await self._wait(array, goal, sink) for array, goal in goals.items()]
         is_embedded = not self._node.driver.outlives_daemon
         if isinstance(args, FailoverArgs) and is_embedded and (args.mount or args.address):
@@ -87,16 +87,16 @@ class FailoverCommands:
         sink.done("; ".join(warnings), {"failovers": [info for info in results if info]})
 
     async def _check_users(self, verb: Verb, args: AnyFailoverArgs) -> list[str]:
-        """Refuse a move if anything besides the services uses the group's arrays on its owner.
+        """Refuse a move if anything besides the services uses the failover's arrays on its owner.
 
         With `--force`, the move ends those users, so return warnings that name them instead.
         """
         found = []
         for array, goal in self._goals(verb, args).items():
-            group, info = group_of(self._view().cluster, array), goal.before
-            if not (group and info and self._moves_away(goal, args, info.owner)):
+            failover, info = failover_of(self._view().cluster, array), goal.before
+            if not (failover and info and self._moves_away(goal, args, info.owner)):
                 continue
-            if users := await other_users(self._node.runtime.remote_calls, group):
+            if users := await other_users(self._node.runtime.remote_calls, failover):
                 found.append(f"{info.name} has other users on {info.owner}: {', '.join(users)}")
         if found and not (isinstance(args, FailoverArgs | FailoverMoveArgs) and args.force):
             hint = "nothing was stopped; end them, or let --failover-move with --force end them"
@@ -112,13 +112,13 @@ class FailoverCommands:
         calls, cluster, found = self._node.runtime.remote_calls, self._view().cluster, []
         goals = self._goals(verb, args) if verb in (Verb.DRAIN, Verb.FAILOVER_MOVE) else {}
         for array, goal in goals.items():
-            group, info = group_of(cluster, array), goal.before
-            if not (group and info and info.guests and self._moves_away(goal, args, info.owner)):
+            failover, info = failover_of(cluster, array), goal.before
+            if not (failover and info and info.guests and self._moves_away(goal, args, info.owner)):
                 continue
             if not self._is_cold(goal, args):
                 sink.waiting(f"checking whether the guests of {info.name} can migrate")
                 target = goal.node if verb is Verb.FAILOVER_MOVE else ""
-                if why := await migrations.why_impossible(calls, cluster, group, target):
+                if why := await migrations.why_impossible(calls, cluster, failover, target):
                     found.append(f"{info.name} cannot migrate live: {why}")
         if found:
             hint = f"nothing was changed; {COLD_HINT}"
@@ -144,8 +144,8 @@ class FailoverCommands:
         if isinstance(args, NodeArgs):
             pairs = zip(view.cluster.failovers, infos(view), strict=True)
             arrays = [
-                group.key
-                for group, info in pairs
+                failover.key
+                for failover, info in pairs
                 if verb is Verb.DRAIN and node in (info.owner, info.peer)
             ]
         else:

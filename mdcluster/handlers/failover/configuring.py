@@ -10,9 +10,9 @@ from mdcluster.control.routine_waits import ROUTINE_MS
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.changes import SetFailover, StartArray
-from mdcluster.core.model.failover import FailoverConfig, Group, Services
+from mdcluster.core.model.failover import Failover, FailoverConfig, Services
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.failover.model import layout
@@ -34,7 +34,7 @@ class Checked:
     changes: Changes = ()  # If there are none, the request is built as usual.
     warnings: tuple[str, ...] = ()  # They include the problems that `force` has overridden.
     activations: tuple[StartArray, ...] = ()  # These must be done before `changes`.
-    interruptions: tuple[str, ...] = ()  # of a running group
+    interruptions: tuple[str, ...] = ()  # of a running failover
 
 
 @contextmanager
@@ -68,16 +68,16 @@ class Configurator:
         warnings += mount_warnings(config, view)
         warnings += _left_behind(config.services, requests.at_level(stack, view), view)
         warnings += await candidates.warnings(self._node.runtime.remote_calls, view.cluster, config)
-        if group_of(view.cluster, config.services.arrays[0]) is None:
+        if failover_of(view.cluster, config.services.arrays[0]) is None:
             warnings += [x async for x in stacks.unmanaged_layers(self._node, config.services)]
-        running = _changing_group(view, config)
+        running = _changing_failover(view, config)
         present = stack
         if running and not requests.names_a_mount(args):
             present = await stacks.find(self._node, requests.future_arrays(args, self._view()))
         # Another command may have changed the other settings during the checks.
         config = requests.new_config(args, view := self._view(), stack)
         request = (ChangeRequest(SetFailover(config, definitions)),)
-        if (running := _changing_group(view, config)) is None:
+        if (running := _changing_failover(view, config)) is None:
             return Checked(request, tuple(warnings))
         old, new, names = running.config.services, config.services, array_names(view)
         dropped = (names[array] for array in old.arrays if array not in new.arrays)
@@ -112,23 +112,29 @@ class Configurator:
         raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), _FORCE_HINT))
 
 
-def _changing_group(view: NodeView, config: FailoverConfig) -> Group | None:
-    """Return the stored group that `config` is for, if that group has an owner and its services
-    differ from those of `config`. Otherwise return None."""
-    group = group_of(view.cluster, config.services.arrays[0])
-    return group if group and group.ownership and group.config.services != config.services else None
+def _changing_failover(view: NodeView, config: FailoverConfig) -> Failover | None:
+    """Return the stored failover that `config` is for, if that failover has an owner and its
+    services differ from those of `config`. Otherwise return None."""
+    failover = failover_of(view.cluster, config.services.arrays[0])
+    return (
+        failover
+        if failover and failover.ownership and failover.config.services != config.services
+        else None
+    )
 
 
 def _left_behind(services: Services, found: Stack, view: NodeView) -> Iterator[str]:
     """Yield the problems and notes of `found`, and a warning for each of its mounts, mount flags
     and LVM or LUKS layers that `services` lacks, and that would therefore not move to another node.
 
-    Mounts that the stored group has, but `services` lacks, are dropped on purpose and get no
+    Mounts that the stored failover has, but `services` lacks, are dropped on purpose and get no
     warning. Layers count only if `services` has any.
     """
     yield from (*found.problems, *found.notes)
-    names, group = array_names(view), group_of(view.cluster, services.arrays[0])
-    dropped = {*(group.config.services.mount_points if group else ())} - {*services.mount_points}
+    names, failover = array_names(view), failover_of(view.cluster, services.arrays[0])
+    dropped = {*(failover.config.services.mount_points if failover else ())} - {
+        *services.mount_points
+    }
     there = found.services({array: names[array] for array in services.arrays})
     for text in unrecorded(services, layout.without_mounts(there, dropped), names):
         yield f"{text}, so it does not move; to record it, give --mount=auto"

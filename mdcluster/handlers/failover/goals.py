@@ -19,7 +19,7 @@ COLD_HINT: Final = (
 
 
 def _keeps_failing(info: FailoverInfo) -> bool:
-    """Return whether the group should run, but does not after `FAILURES_MAX` or more failures.
+    """Return whether the failover should run, but does not after `FAILURES_MAX` or more failures.
 
     The writer then retries only after long pauses, for which no command waits.
     """
@@ -34,9 +34,9 @@ class Goal:
     before: FailoverInfo | None
 
     def is_reached(self, info: FailoverInfo | None) -> bool:
-        """Return whether the group, as `info` shows it, is in the state that the command wants.
+        """Return whether the failover, as `info` shows it, is in the state that the command wants.
 
-        Raise `RequestError` if the group will not get there without another command.
+        Raise `RequestError` if the failover will not get there without another command.
         """
         if info is None:
             if self.verb in (Verb.FAILOVER_REMOVE, Verb.FAILOVER_STOP, Verb.DRAIN):

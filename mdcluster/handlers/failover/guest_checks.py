@@ -17,11 +17,11 @@ from typing import Final
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.control.json_records import from_json
-from mdcluster.core.model.failover import Group, Services, Unfitness
+from mdcluster.core.model.failover import Failover, Services, Unfitness
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.rules.failover.guests import guests_off
-from mdcluster.core.rules.failover.lifecycle import clipped, group_of
+from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests import checks, memory
 from mdcluster.failover.guests.bundles import stamp_epoch
@@ -65,48 +65,54 @@ class Inspector:
         calls.methods["guests_check"] = self._on_check
         calls.methods["guests_arrival_check"] = self._on_arrival_check
 
-    # --- stored groups -------------------------------------------------------------------------
+    # --- stored failovers -------------------------------------------------------------------------
 
     def subject(self) -> object:
         """Return a value that changes whenever the guests need to be checked again."""
-        groups = self._exchange.groups()
-        return [(x.definitions, x.guests, self._exchange.problems(x)) for x in groups]
+        failovers = self._exchange.failovers()
+        return [(x.definitions, x.guests, self._exchange.problems(x)) for x in failovers]
 
     async def start_problems(self) -> tuple[Unfitness, ...]:
-        """Return, for each group that this host could take over, the first problem that would keep
-        a guest from starting here properly. Groups without such a problem are left out."""
-        groups = [one for one in self._exchange.groups() if not self._exchange.owns(one)]
-        found = zip(groups, await asyncio.gather(*map(self._group_problems, groups)), strict=True)
-        fatal = ((group, [x for x in some if not isinstance(x, Hazard)]) for group, some in found)
-        return tuple(Unfitness(group.key, clipped(texts[0])) for group, texts in fatal if texts)
+        """Return, for each failover that this host could take over, the first problem that would
+        keep a guest from starting here properly. Failovers without such a problem are left out."""
+        failovers = [one for one in self._exchange.failovers() if not self._exchange.owns(one)]
+        found = zip(
+            failovers, await asyncio.gather(*map(self._group_problems, failovers)), strict=True
+        )
+        fatal = (
+            (failover, [x for x in some if not isinstance(x, Hazard)]) for failover, some in found
+        )
+        return tuple(
+            Unfitness(failover.key, clipped(texts[0])) for failover, texts in fatal if texts
+        )
 
     async def findings(self) -> list[Finding]:
         texts = [
-            f"the failover of {self._spec_of(group.config.services).name}: {text}"
-            for group in self._exchange.groups()
-            for text in _texts(await self._group_problems(group))
+            f"the failover of {self._spec_of(failover.config.services).name}: {text}"
+            for failover in self._exchange.failovers()
+            for text in _texts(await self._group_problems(failover))
         ]
         return [*errors(Topic.HOST, *texts), *await self._hook_findings()]
 
     async def _hook_findings(self) -> list[Finding]:
-        for group in self._exchange.groups()[:1]:
-            copies = self._exchange.copies(group.key)
+        for failover in self._exchange.failovers()[:1]:
+            copies = self._exchange.copies(failover.key)
             with suppress(MdclusterError):  # The other checks report files that cannot be read.
                 if not await copies.in_thread(copies.files.has_current_hook):
                     return warnings(Topic.HOST, NO_HOOK)
         return []
 
-    async def _group_problems(self, group: Group) -> list[Problem]:
-        services, host = group.config.services, self._host_of(group)
+    async def _group_problems(self, failover: Failover) -> list[Problem]:
+        services, host = failover.config.services, self._host_of(failover)
         try:
-            await self._exchange.find_set(group)
-            found = await self._problems(services, group.definitions, host)
+            await self._exchange.find_set(failover)
+            found = await self._problems(services, failover.definitions, host)
         except MdclusterError as error:
             found = [str(error)]
-        return [*self._exchange.problems(group), *found]
+        return [*self._exchange.problems(failover), *found]
 
-    def _host_of(self, group: Group) -> str:
-        return group.ownership.owner.node if group.ownership else group.key
+    def _host_of(self, failover: Failover) -> str:
+        return failover.ownership.owner.node if failover.ownership else failover.key
 
     # --- the checks ----------------------------------------------------------------------------
 
@@ -142,15 +148,15 @@ class Inspector:
     ) -> dict[str, int]:
         """Return the memory in KiB of each guest that this host would take over if `host` died.
 
-        These are `domains`, which belong to the group `key`, and the guests of the other groups on
-        `host`. Guests that are shut down are left out.
+        These are `domains`, which belong to the failover `key`, and the guests of the other
+        failovers on `host`. Guests that are shut down are left out.
         """
         domains, off = [*domains], set[str]()
-        for group in self._exchange.groups():
-            off.update(guests_off(group))
-            if group.key != key and self._host_of(group) == host:
-                guests = group.config.services.guests
-                domains += await self._domains(group.key, group.definitions, guests)
+        for failover in self._exchange.failovers():
+            off.update(guests_off(failover))
+            if failover.key != key and self._host_of(failover) == host:
+                guests = failover.config.services.guests
+                domains += await self._domains(failover.key, failover.definitions, guests)
         return {one.name: one.memory_kib for one in domains if one.name not in off}
 
     async def _run(self, key: str, *argv: str) -> Outcome:
@@ -164,18 +170,21 @@ class Inspector:
     # --- a command -----------------------------------------------------------------------------
 
     async def _on_arrival_check(self, _: NodeId, key: str) -> str:
-        """Return why the guests of the group `key` could not migrate to this host, or ''.
+        """Return why the guests of the failover `key` could not migrate to this host, or ''.
 
         Only two obstacles are checked: a lack of memory, and a `[failover] start_program`, which
         cannot run on two hosts at once.
         """
-        if (group := group_of(self._node.stable_state.cluster, key)) is None:
+        if (failover := failover_of(self._node.stable_state.cluster, key)) is None:
             return ""
         if self._settings().failover.start_program:
             return PROGRAM_OBSTACLE
-        running = {*group.config.services.guests} - {*guests_off(group)}
-        domains = await self._domains(group.key, group.definitions, running)
-        copies, wanted = self._exchange.copies(group.key), {x.name: x.memory_kib for x in domains}
+        running = {*failover.config.services.guests} - {*guests_off(failover)}
+        domains = await self._domains(failover.key, failover.definitions, running)
+        copies, wanted = (
+            self._exchange.copies(failover.key),
+            {x.name: x.memory_kib for x in domains},
+        )
         return await copies.in_thread(partial(memory.shortfall, copies.files, wanted))
 
     async def _on_prepare(self, caller: NodeId, argument: str) -> Prepared:
@@ -229,21 +238,21 @@ class Inspector:
         """Pack this host's files of the guests that `--failover` is about to propose into a set of
         bundles, and return the set's digest. `token` names the proposed settings on `caller`.
 
-        A guest that already belongs to the group may have run elsewhere since. So it keeps its
+        A guest that already belongs to the failover may have run elsewhere since. So it keeps its
         bundle, unless its files here are current.
         """
         draft, stable_state = await self._draft(caller, token), self._node.stable_state
         key, guests = draft.services.volumes[0].array, draft.services.guests
         copies, state = self._exchange.copies(key), stable_state.array(key)
-        group = group_of(stable_state.cluster, key)
+        failover = failover_of(stable_state.cluster, key)
         basis, kept = "", set[str]()
-        if group and group.config.services.guests:
-            await self._exchange.find_set(group)
-            basis = self._exchange.basis(group)
+        if failover and failover.config.services.guests:
+            await self._exchange.find_set(failover)
+            basis = self._exchange.basis(failover)
             if not draft.force or await copies.bundles(basis):
-                kept = {*group.config.services.guests}
-        # While no host runs the group, the files that a command takes outdate its last owner's.
-        is_stopped = group is not None and group.ownership is None
+                kept = {*failover.config.services.guests}
+        # While no host runs the failover, the files that a command takes outdate its last owner's.
+        is_stopped = failover is not None and failover.ownership is None
         epoch = stamp_epoch(state.last_join_epoch if state else 0, is_alone=is_stopped)
         return await copies.pack(guests, basis, epoch, {*guests} - kept, kept - {*guests})
 

@@ -8,7 +8,7 @@ from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.failover import FailoverConfig
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.failover.model.guests import Draft, Prepared
@@ -30,14 +30,14 @@ async def prepare(
     if not config.services.guests:
         return "", []
     view = node.view_without_waits()
-    group = group_of(view.cluster, config.services.volumes[0].array)
+    failover = failover_of(view.cluster, config.services.volumes[0].array)
     # The check of a candidate that has never connected is reported with the other services.
     voters = [voter for voter in candidates_of(view.cluster, config) if voter.node]
     draft = Draft(
         config.services,
         _source(node, view, config),
         tuple(voter.node for voter in voters if voter.node),
-        group.definitions if group and args.guests is None else "",
+        failover.definitions if failover and args.guests is None else "",
         args.force,
     )
     try:

@@ -58,7 +58,8 @@ MIGRATION_CHECK_TIMEOUT_S: Final = 55.0
 USERS_TIMEOUT_S: Final = 9.0
 USERS_NAMED_MAX: Final = 8
 LINGER_S: Final = 30.0
-"""How long an agent without groups keeps running after a check, since a new group often follows."""
+"""How long an agent without failovers keeps running after a check, since a new failover often
+follows."""
 RETRY_S: Final = 0.2
 QUIET_ATTEMPTS: Final = 5
 
@@ -128,8 +129,8 @@ class AgentLink:
         self._tell_core()
         if not self._is_stopping():
             return
-        groups = self._node.stable_state.cluster.failovers
-        owned = {one.key for one in groups if self._node.has_services(one.key)}
+        failovers = self._node.stable_state.cluster.failovers
+        owned = {one.key for one in failovers if self._node.has_services(one.key)}
         limit_s = self._settings().failover.timeout_ms / 1000
         log.info("waiting up to %g s for the services of this node's failovers to stop", limit_s)
         on_wait(limit_s)
@@ -141,8 +142,8 @@ class AgentLink:
 
     def _is_stopping(self) -> bool:
         stuck = {run.job.group for run in self._report.runs if run.state is ServiceState.STUCK}
-        groups = self._node.stable_state.cluster.failovers
-        return any(self._node.has_services(x.key) for x in groups if x.key not in stuck)
+        failovers = self._node.stable_state.cluster.failovers
+        return any(self._node.has_services(x.key) for x in failovers if x.key not in stuck)
 
     # --- from the core to the agent --------------------------------------------------------
 
@@ -195,20 +196,20 @@ class AgentLink:
     def publish(self) -> None:
         """Update the plan, which is the file that tells the agent what to run.
 
-        It is built from the core's latest orders, the cluster's groups and this node's settings.
+        It is built from the core's latest orders, the cluster's failovers and this node's settings.
         """
-        groups = {group.key for group in self._node.stable_state.cluster.failovers}
+        failovers = {failover.key for failover in self._node.stable_state.cluster.failovers}
         down = {x.job[:2] for x in self._report.runs if x.state is ServiceState.DOWN}
         self._jobs = {
-            group: job
-            for group, job in self._jobs.items()
-            if group in groups or (group, job.epoch) not in down
+            failover: job
+            for failover, job in self._jobs.items()
+            if failover in failovers or (failover, job.epoch) not in down
         }
         self._bundles.start_if_needed()
         jobs, guest_orders = (*self._jobs.values(),), self._bundles.orders()
         plan = Plan(self._setup(), self._candidacies(), jobs, self._reboot_reason, guest_orders)
         has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
-        # The agent must also run once more to remove the unit files of the last group.
+        # The agent must also run once more to remove the unit files of the last failover.
         if has_work or self._recent_checks or self._written.candidacies:
             self._is_needed.set()
         elif self._agent:
@@ -249,9 +250,9 @@ class AgentLink:
     def _candidacies(self) -> tuple[Spec, ...]:
         me = self._node.config
         return tuple(
-            _spec(group.config.services, map(self._name_of, group.arrays))
-            for group in self._node.stable_state.cluster.failovers
-            if not me.spectator and (not group.config.nodes or me.name in group.config.nodes)
+            _spec(failover.config.services, map(self._name_of, failover.arrays))
+            for failover in self._node.stable_state.cluster.failovers
+            if not me.spectator and (not failover.config.nodes or me.name in failover.config.nodes)
         )
 
     def _spec_of(self, services: model.Services) -> Spec:
@@ -305,29 +306,29 @@ class AgentLink:
         statuses = tuple(map(self._status_of, self._report.runs))
         details = dict(self._report.unfit)
         unfit = tuple(
-            model.Unfitness(group.key, detail)
-            for group in self._node.stable_state.cluster.failovers
-            if (detail := details.get(self._name_of(group.key)))
+            model.Unfitness(failover.key, detail)
+            for failover in self._node.stable_state.cluster.failovers
+            if (detail := details.get(self._name_of(failover.key)))
         )
         if (observed := ServicesObserved(readiness, statuses, unfit)) != self._observed:
             self._observed = observed
             self._runtime.feed(observed)
 
     def _status_of(self, run: Progress) -> model.ServiceStatus:
-        """Convert `run`, the state that the agent has saved for one group, to a status for the
+        """Convert `run`, the state that the agent has saved for one failover, to a status for the
         core.
 
         That state may be stale if the agent does not answer, or if the daemon cannot write the
-        service lease (the time until which the services may run). A group that was up or starting
-        is then reported as starting, with that cause.
+        service lease (the time until which the services may run). A failover that was up or
+        starting is then reported as starting, with that cause.
         """
         doubt = self._agent_error or self._lease_error
         if doubt and run.state in (ServiceState.STARTING, ServiceState.UP):
             # This outage moves nothing, since the agent could not carry out a stop either.
             run = run._replace(state=ServiceState.STARTING, detail=doubt, step="", fault="")
-        group, epoch = ArrayId(run.job.group), run.job.epoch
-        status = model.ServiceStatus(group, epoch, run.state, run.detail, run.step, run.fault)
-        definitions = self._bundles.definitions(group, run.job.spec.guests)
+        failover, epoch = ArrayId(run.job.group), run.job.epoch
+        status = model.ServiceStatus(failover, epoch, run.state, run.detail, run.step, run.fault)
+        definitions = self._bundles.definitions(failover, run.job.spec.guests)
         status = replace(status, guests=statuses_of(run), definitions=definitions)
         status = replace(status, turn=run.duty.turn, duty_error=clipped(run.duty.error))
         if run.state is ServiceState.UP and run.duty.step:
@@ -346,9 +347,10 @@ class AgentLink:
 
     @property
     def agent_problem(self) -> str:
-        """Why this node can take over no group: its agent is silent, or the host is shutting down.
+        """Why this node can take over no failover: its agent is silent, or the host is shutting
+        down.
 
-        This is '' if neither is so, or if the node is a candidate for no group.
+        This is '' if neither is so, or if the node is a candidate for no failover.
         """
         if self._observed is None or not self._written.candidacies:
             return ""
@@ -362,10 +364,10 @@ class AgentLink:
         return self._observed.unfit if self._observed else ()
 
     async def start_problems(self) -> tuple[model.Unfitness, ...]:
-        """Return the problems that would make a start on this host fail, for each group that may
-        come here. The agent's check and the guests' check each give at most one for a group."""
-        groups = self._node.stable_state.cluster.failovers
-        keys = {self._name_of(group.key): group.key for group in groups}
+        """Return the problems that would make a start on this host fail, for each failover that may
+        come here. The agent's check and the guests' check each give at most one for a failover."""
+        failovers = self._node.stable_state.cluster.failovers
+        keys = {self._name_of(failover.key): failover.key for failover in failovers}
 
         async def check(spec: Spec) -> Iterable[model.Unfitness]:
             try:
@@ -420,23 +422,23 @@ class AgentLink:
             asyncio.get_running_loop().call_later(LINGER_S, self._forget_check)
 
     async def _on_migration_check(self, caller: NodeId, argument: str) -> str:
-        group, _, peer = argument.partition("/")
+        failover, _, peer = argument.partition("/")
         cluster = self._node.stable_state.cluster
         # The agent connects to the peer as root, so it must be one of the cluster's own nodes.
         if not (cluster.voter(caller) and cluster.voter_named(peer)):
             raise MdclusterError("guests migrate only between voters")
         try:
-            question = {MIGRATION_KEY: [group, peer]}
+            question = {MIGRATION_KEY: [failover, peer]}
             answer = await asyncio.wait_for(self._ask(question), MIGRATION_CHECK_TIMEOUT_S)
         except TimeoutError:
             raise MdclusterError("the failover agent does not answer") from None
         return str(answer[MIGRATION_KEY]) if isinstance(answer, dict) else ""
 
-    async def _on_users(self, _: NodeId, group: str) -> list[str]:
-        if group not in self._jobs:
+    async def _on_users(self, _: NodeId, failover: str) -> list[str]:
+        if failover not in self._jobs:
             return []
         try:
-            answer = await asyncio.wait_for(self._ask({USERS_KEY: group}), USERS_TIMEOUT_S)
+            answer = await asyncio.wait_for(self._ask({USERS_KEY: failover}), USERS_TIMEOUT_S)
         except TimeoutError:
             return [f"the search for other users does not end; see {self._launcher.log_hint}"]
         # An agent of 0.7 takes the question for a check, and answers with a list.
@@ -446,10 +448,10 @@ class AgentLink:
         return users
 
     async def _transient(self, name: str) -> Transient:
-        """Ask the agent what the next owner of the group `name` need not set up: its LVM snapshots,
-        and the mounts that its services make themselves.
+        """Ask the agent what the next owner of the failover `name` need not set up: its LVM
+        snapshots, and the mounts that its services make themselves.
 
-        The result is empty if the group does not run here. Raise `MdclusterError` if the agent
+        The result is empty if the failover does not run here. Raise `MdclusterError` if the agent
         cannot tell.
         """
         if not any(
@@ -466,17 +468,17 @@ class AgentLink:
         )
 
     async def differences(self) -> tuple[Difference, ...]:
-        """Return how the mounts, LUKS devices and volume groups of the groups that run here differ
-        from their configuration. A group whose services are being changed is skipped."""
+        """Return how the mounts, LUKS devices and volume groups of the failovers that run here
+        differ from their configuration. A failover whose services are being changed is skipped."""
         stable_state, found = self._node.stable_state, []
-        groups, me = stable_state.cluster.failovers, self._node.env.me
+        failovers, me = stable_state.cluster.failovers, self._node.env.me
         names = {ArrayId(key): self._name_of(key) for key in stable_state.entries}
-        taken = {array for group in groups for array in group.held_arrays}
-        for group in groups if stable_state.cluster.supports(Feature.WHOLE_STACKS) else ():
-            owned, services = group.ownership, group.config.services
+        taken = {array for failover in failovers for array in failover.held_arrays}
+        for failover in failovers if stable_state.cluster.supports(Feature.WHOLE_STACKS) else ():
+            owned, services = failover.ownership, failover.config.services
             is_here = owned and (owned.owner, owned.stage) == (me, model.Stage.RUNNING)
-            if is_here and not group.former_services:
-                spec = _spec(services, map(self._name_of, group.arrays))
+            if is_here and not failover.former_services:
+                spec = _spec(services, map(self._name_of, failover.arrays))
                 compare = partial(difference, services, names=names, taken=taken)
                 found.append(await self.queries.difference(spec, compare))
         return tuple(filter(None, found))

@@ -1,21 +1,23 @@
-"""The steps and the predictions of `--failover` for a group that is running."""
+"""The steps and the predictions of `--failover` for a failover that is running."""
 
 from collections.abc import Iterator
 from dataclasses import replace
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import StartArray
-from mdcluster.core.model.failover import Group, Services
+from mdcluster.core.model.failover import Failover, Services
 from mdcluster.core.rules.failover.lifecycle import join_epoch_of
 from mdcluster.failover.model import layout, restarts
 from mdcluster.failover.model.stacks import Stack
 
 
-def activations(group: Group, services: Services, states: list[ArrayState]) -> list[StartArray]:
-    """Return a request to start, on the group's owner, each array that `services` adds to the group
-    and that the owner does not run yet."""
-    assert group.ownership is not None
-    owner, new = group.ownership.owner, {*services.arrays} - {*group.arrays}
+def activations(
+    failover: Failover, services: Services, states: list[ArrayState]
+) -> list[StartArray]:
+    """Return a request to start, on the failover's owner, each array that `services` adds to the
+    failover and that the owner does not run yet."""
+    assert failover.ownership is not None
+    owner, new = failover.ownership.owner, {*services.arrays} - {*failover.arrays}
     missing = (x for x in states if x.uuid in new and not join_epoch_of(x, owner))
     return [StartArray(one.uuid, node=owner.node, exclusive=True) for one in missing]
 

@@ -1,11 +1,11 @@
-"""The check that a group's guests can migrate live, before a command moves them."""
+"""The check that a failover's guests can migrate live, before a command moves them."""
 
 import asyncio
 import logging
 from typing import Final
 
 from mdcluster.core.model.cluster import ClusterState, Voter
-from mdcluster.core.model.failover import Group, Mode, Stage
+from mdcluster.core.model.failover import Failover, Mode, Stage
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.failover.migration import obstacle
@@ -17,25 +17,25 @@ log = logging.getLogger(__name__)
 _TIMEOUT_S: Final = 60.0
 
 
-def _has_live_guests(group: Group) -> bool:
-    """Return whether a move of the group would begin a live migration."""
-    is_live = group.ownership and group.ownership.stage in (Stage.STARTING, Stage.RUNNING)
-    return bool(is_live and group.config.services.guests and group.mode is Mode.AUTOMATIC)
+def _has_live_guests(failover: Failover) -> bool:
+    """Return whether a move of the failover would begin a live migration."""
+    is_live = failover.ownership and failover.ownership.stage in (Stage.STARTING, Stage.RUNNING)
+    return bool(is_live and failover.config.services.guests and failover.mode is Mode.AUTOMATIC)
 
 
 async def why_impossible(
-    calls: RemoteCalls, cluster: ClusterState, group: Group, target: str
+    calls: RemoteCalls, cluster: ClusterState, failover: Failover, target: str
 ) -> str:
     """Return why the guests could not migrate to `target`, or '' if nothing prevents it. With an
     empty `target`, return a reason only if they could migrate to none of the candidates.
 
     A silent node is no obstacle, since a migration that fails stops nothing.
     """
-    if group.migration or not (group.ownership and _has_live_guests(group)):
+    if failover.migration or not (failover.ownership and _has_live_guests(failover)):
         return ""
-    if why := obstacle(group.config.services):
+    if why := obstacle(failover.config.services):
         return why
-    owner = group.ownership.owner.node
+    owner = failover.ownership.owner.node
 
     async def ask(node: NodeId | None, method: str, argument: str) -> str:
         try:
@@ -46,13 +46,13 @@ async def why_impossible(
 
     async def problem(peer: Voter) -> str:
         sending, receiving = await asyncio.gather(
-            ask(owner, "failover_migration_check", f"{group.key}/{peer.name}"),
-            ask(peer.node, "guests_arrival_check", group.key),
+            ask(owner, "failover_migration_check", f"{failover.key}/{peer.name}"),
+            ask(peer.node, "guests_arrival_check", failover.key),
         )
         return sending or (receiving and f"on {peer.name}, {receiving}")
 
     peers = [x for x in cluster.voters if x.node != owner and target in ("", x.name)]
     found = await asyncio.gather(
-        *(problem(x) for x in peers if is_candidate(cluster, group, x.name))
+        *(problem(x) for x in peers if is_candidate(cluster, failover, x.name))
     )
     return "; ".join(dict.fromkeys(found)) if all(found) else ""

@@ -41,7 +41,9 @@ class HostQueries:
         transient: Callable[[str], Awaitable[Transient]],
     ) -> None:
         self._setup, self._candidacies, self._transient = setup, candidacies, transient
-        self._unanswered = set[str]()  # the groups that the agent has failed to examine last time
+        self._unanswered = set[
+            str
+        ]()  # the failovers that the agent has failed to examine last time
 
     async def on_stack(self, _: NodeId, arrays: str) -> Stack:
         names, found = arrays.splitlines(), Stack()
@@ -58,7 +60,8 @@ class HostQueries:
     async def difference(
         self, spec: Spec, compare: Callable[[Stack], Difference | None]
     ) -> Difference | None:
-        """Return how a running group's mounts, LUKS and LVM differ from its configuration, or None.
+        """Return how a running failover's mounts, LUKS and LVM differ from its configuration, or
+        None.
 
         If `compare` finds a difference, the comparison is repeated without the snapshots and the
         mounts that the services make themselves, which the agent names. If the agent cannot tell,
@@ -78,13 +81,16 @@ class HostQueries:
             return found if had_no_answer else None
         return compare(await self._stack(spec.managed, spec.name, ignored))
 
-    async def _stack(self, arrays: Sequence[str], group: str, ignored: Transient) -> Stack:
+    async def _stack(self, arrays: Sequence[str], failover: str, ignored: Transient) -> Stack:
         """Return the LUKS devices, volume groups and mounts on `arrays`, except the `ignored` ones.
 
-        The mounts of other groups are left out too, since they may lie inside those of `group`.
+        The mounts of other failovers are left out too, since they may lie inside those of
+        `failover`.
         """
         specs = self._candidacies()
-        theirs = {x.mount_point for spec in specs if group not in spec.arrays for x in spec.mounts}
+        theirs = {
+            x.mount_point for spec in specs if failover not in spec.arrays for x in spec.mounts
+        }
         ignored = ignored._replace(mount_points=(*ignored.mount_points, *theirs))
         return await asyncio.to_thread(
             lambda: find_stack(_ROOT, {x: array_device(_ROOT, x) for x in arrays}, ignored)
@@ -121,7 +127,8 @@ class HostQueries:
 
 
 def _nested_mounts(specs: Sequence[Spec]) -> Iterator[str]:
-    """Yield a warning for each pair of groups of which one has a mount point inside the other's."""
+    """Yield a warning for each pair of failovers of which one has a mount point inside the
+    other's."""
     for first, second in combinations(specs, 2):
         points = ([x.mount_point for x in one.volumes if x.mount_point] for one in (first, second))
         if pair := next((pair for pair in product(*points) if are_nested(*pair)), None):

@@ -1,9 +1,9 @@
-"""The search for other users of a group's mounts and arrays, before a planned move."""
+"""The search for other users of a failover's mounts and arrays, before a planned move."""
 
 import logging
 from typing import Final
 
-from mdcluster.core.model.failover import Group, Mode, Stage
+from mdcluster.core.model.failover import Failover, Mode, Stage
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.remote import RemoteCalls
 
@@ -13,17 +13,17 @@ _TIMEOUT_S: Final = 12.0
 _LIVE_STAGES: Final = (Stage.STARTING, Stage.RUNNING)
 
 
-async def other_users(calls: RemoteCalls, group: Group) -> list[str]:
+async def other_users(calls: RemoteCalls, failover: Failover) -> list[str]:
     """Ask the owner which programs, mounts and loop devices use the arrays besides the services.
 
     An owner that is silent, or too old for the question, gives an empty list, so the move goes
     ahead.
     """
-    ownership = group.ownership
-    if not ownership or ownership.stage not in _LIVE_STAGES or group.mode is not Mode.AUTOMATIC:
+    ownership = failover.ownership
+    if not ownership or ownership.stage not in _LIVE_STAGES or failover.mode is not Mode.AUTOMATIC:
         return []
     try:
-        users = await calls.call(ownership.owner.node, "failover_users", group.key, _TIMEOUT_S)
+        users = await calls.call(ownership.owner.node, "failover_users", failover.key, _TIMEOUT_S)
     except MdclusterError as error:
         log.warning("cannot ask the owner of a failover for its other users: %s", error)
         return []

@@ -13,11 +13,11 @@ from mdcluster.control.forecast import first_few
 from mdcluster.core.model import changes
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.model.failover import Group, Mode
+from mdcluster.core.model.failover import Failover, Mode
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Reason
-from mdcluster.core.rules.failover.lifecycle import group_of, is_candidate
+from mdcluster.core.rules.failover.lifecycle import failover_of, is_candidate
 from mdcluster.core.rules.forecast.facts import Situation
 from mdcluster.core.rules.forecast.forecast import planned_move, why_quorum_needs
 from mdcluster.core.rules.forecast.outcomes import Cause, Loss, LossKind, Obstacle, Outcome, Verdict
@@ -71,18 +71,18 @@ class Lookout:
         return [*found, *await self._review_others(others)]
 
     def moves(self, requests: Changes) -> tuple[str, ...]:
-        """Return a phrase such as "move data to beta" for each group that the requests send away
-        from its owner without naming a target. A group that is not predicted to move is left
+        """Return a phrase such as "move data to beta" for each failover that the requests send away
+        from its owner without naming a target. A failover that is not predicted to move is left
         out."""
         if (before := self.monitor.situation_for_review()) is None:
             return ()
         after, found = before, []
         for change in (x.change for x in requests if isinstance(x.change, changes.FailoverChange)):
             after = situations.with_change(after, change)
-        for group in [x for x in _leaving_groups(before, after) if not x.target]:
-            if (outcome := planned_move(after, group)).verdict is Verdict.MOVES:
-                found.append(f"move {after.arrays[group.key].name} to {outcome.nodes[0]}")
-                after = situations.with_owner(after, group, outcome.nodes[0])
+        for failover in [x for x in _leaving_failovers(before, after) if not x.target]:
+            if (outcome := planned_move(after, failover)).verdict is Verdict.MOVES:
+                found.append(f"move {after.arrays[failover.key].name} to {outcome.nodes[0]}")
+                after = situations.with_owner(after, failover, outcome.nodes[0])
         return tuple(found)
 
     def _review_shutdown(self, node: str) -> list[str]:
@@ -116,21 +116,23 @@ class Lookout:
         now = self.monitor.situation_for_review()
         is_undrain = isinstance(change, changes.SetDrained) and not change.on
         if now and (
-            is_drain or is_undrain or any(_leaving_groups(now, situations.with_change(now, change)))
+            is_drain
+            or is_undrain
+            or any(_leaving_failovers(now, situations.with_change(now, change)))
         ):
             await self.monitor.exchange.renew_all(_RENEWAL_WAIT_S)
             await self._await_writer()
         if (before := self.monitor.situation_for_review()) is None:
             return []
         after, found, told = situations.with_change(before, change), [], []
-        for group in list(_leaving_groups(before, after)):
-            outcome = planned_move(after, group, group.target)
-            found += self._judge_move(after, group, outcome, force)
+        for failover in list(_leaving_failovers(before, after)):
+            outcome = planned_move(after, failover, failover.target)
+            found += self._judge_move(after, failover, outcome, force)
             told += (
                 [outcome.cause] if outcome.cause and outcome.cause.obstacle in _STRANDING else []
             )
             if outcome.verdict is Verdict.MOVES:
-                after = situations.with_owner(after, group, outcome.nodes[0])
+                after = situations.with_owner(after, failover, outcome.nodes[0])
             elif outcome.verdict is Verdict.UNKNOWN:
                 return found
         return [*found, *await self._worsenings(before, after, told)]
@@ -147,18 +149,18 @@ class Lookout:
                     await self._node.next_event()
 
     def _judge_move(
-        self, situation: Situation, group: Group, outcome: Outcome, force: bool
+        self, situation: Situation, failover: Failover, outcome: Outcome, force: bool
     ) -> list[str]:
         if outcome.cause is None or outcome.cause.obstacle not in _STRANDING:
             return []
         words = self.monitor.words(situation)
-        (finding,) = words.findings([(Loss(LossKind.HOST), group.key, outcome)]).values()
-        (reason, ends), name = words.explain(finding), words.array(group.key)
+        (finding,) = words.findings([(Loss(LossKind.HOST), failover.key, outcome)]).values()
+        (reason, ends), name = words.explain(finding), words.array(failover.key)
         if outcome.survives and outcome.cause.obstacle is Obstacle.UNRECORDED:
             return [f"the move of {name} to {outcome.nodes[0]} is not complete: {reason}"]
         if outcome.survives:
             return [f"the move of {name} to {outcome.nodes[0]} costs a copy: {reason}"]
-        cause = f"{name} could not start on {group.target or 'another node'}: {reason}"
+        cause = f"{name} could not start on {failover.target or 'another node'}: {reason}"
         if force:
             return [cause]
         hint = Hint("nothing was changed; this ends when ", ends, "; --force tries anyway")
@@ -183,13 +185,13 @@ class Lookout:
         The writer makes only the owner look for the disk. The other candidates are asked for it by
         its path, because it has no superblock yet.
         """
-        if (group := group_of(cluster, change.array)) is None:
+        if (failover := failover_of(cluster, change.array)) is None:
             return []
         path, calls = change.member.path, self._node.runtime.remote_calls
-        owner = group.ownership.owner.node if group.ownership else None
+        owner = failover.ownership.owner.node if failover.ownership else None
 
         async def lacks_disk(node: NodeId | None, name: str) -> bool:
-            if node and node != owner and name in (group.config.nodes or (name,)):
+            if node and node != owner and name in (failover.config.nodes or (name,)):
                 with suppress(MdclusterError):
                     return not await calls.call(node, _DISK_METHOD, path, _DISK_TIMEOUT_S)
             return False
@@ -208,24 +210,28 @@ class Lookout:
         return not (await self._node.registry.scan_device(path, probe=False)).problem
 
 
-def _leaving_groups(before: Situation, after: Situation) -> Iterator[Group]:
-    """Yield the failover groups that must leave their owners in `after`, because they have a new
+def _leaving_failovers(before: Situation, after: Situation) -> Iterator[Failover]:
+    """Yield the failovers that must leave their owners in `after`, because they have a new
     target or because the owner is no longer a candidate."""
-    for group in after.cluster.failovers:
-        owner, old = situations.owner_of(after, group), group_of(before.cluster, group.key)
-        if not (owner and old) or group.mode is not Mode.AUTOMATIC:
+    for failover in after.cluster.failovers:
+        owner, old = situations.owner_of(after, failover), failover_of(before.cluster, failover.key)
+        if not (owner and old) or failover.mode is not Mode.AUTOMATIC:
             continue
-        may_stay = is_candidate(after.cluster, group, owner)
-        was_leaving = old == group and not is_candidate(before.cluster, old, owner)
-        if (group.target not in ("", owner) and group != old) or not (may_stay or was_leaving):
-            yield group
+        may_stay = is_candidate(after.cluster, failover, owner)
+        was_leaving = old == failover and not is_candidate(before.cluster, old, owner)
+        if (failover.target not in ("", owner) and failover != old) or not (
+            may_stay or was_leaving
+        ):
+            yield failover
 
 
 def _lost_candidates(before: Situation, after: Situation) -> Iterator[str]:
     gone = {one.name for one in before.specs} - {one.name for one in after.specs}
-    for group in before.cluster.failovers:
-        if names := [name for name in group.config.nodes if name in gone]:
-            array = before.arrays[group.key].name if group.key in before.arrays else group.key
+    for failover in before.cluster.failovers:
+        if names := [name for name in failover.config.nodes if name in gone]:
+            array = (
+                before.arrays[failover.key].name if failover.key in before.arrays else failover.key
+            )
             yield Hint(
                 f"the failover of {array} loses its candidate {first_few(names)}; to let every "
                 "voter take it, run ",

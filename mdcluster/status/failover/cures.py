@@ -8,7 +8,7 @@ from typing import Final
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.cures import Cure, Hint, cures_of
-from mdcluster.core.model.failover import Group
+from mdcluster.core.model.failover import Failover
 from mdcluster.core.model.message_parts import parts_of
 from mdcluster.core.model.reasons import Reason
 from mdcluster.core.view import NodeView
@@ -40,17 +40,17 @@ def _adapt_text(text: str, cures: tuple[Cure, ...], view: NodeView) -> Hint:
 def _adapt(cure: Cure, view: NodeView) -> Cure:
     words, names = {word for command in cure.commands for word in command}, array_names(view)
     if words.isdisjoint({"--failover-stop", "--failover-remove"}):  # It is not adapted yet.
-        for group in view.cluster.failovers:
-            for array in group.arrays:
+        for failover in view.cluster.failovers:
+            for array in failover.arrays:
                 if words & {array, name := names.get(array, array)}:
-                    return _for_group(cure, words, group, name)
+                    return _for_failover(cure, words, failover, name)
     return cure
 
 
-def _for_group(cure: Cure, words: set[str], group: Group, name: str) -> Cure:
+def _for_failover(cure: Cure, words: set[str], failover: Failover, name: str) -> Cure:
     if words & _ENDINGS:
         return cure._replace(commands=(("mdcadm", "--failover-remove", name), *cure.commands))
-    if not (is_managed(group) and words & (_STARTS | _STOPS)):
+    if not (is_managed(failover) and words & (_STARTS | _STOPS)):
         return cure
     resume = "mdcadm", "--failover-resume", name
     if words.isdisjoint({*_STOPS, "--force", "--run"}):

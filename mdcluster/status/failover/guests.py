@@ -6,7 +6,7 @@ from typing import Final
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.failover import FailoverInfo, GuestInfo, guest_text, troubled_guests
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.model.failover import Group, GuestState, Phase, Stage
+from mdcluster.core.model.failover import Failover, GuestState, Phase, Stage
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.failover.guests import guest_states
 
@@ -20,16 +20,16 @@ _ENDS: Final[dict[str, str]] = {
 }
 
 
-def guest_infos(group: Group) -> tuple[GuestInfo, ...]:
+def guest_infos(failover: Failover) -> tuple[GuestInfo, ...]:
     """Return each guest's name and state. A guest without a recorded state is given the state of
-    the group, such as "running" or "stopped"."""
-    notes, usual = guest_states(group), "stopped"
-    if group.ownership:
-        stage = group.ownership.stage
+    the failover, such as "running" or "stopped"."""
+    notes, usual = guest_states(failover), "stopped"
+    if failover.ownership:
+        stage = failover.ownership.stage
         usual = (Stage.STOPPING if stage is Stage.RELEASING else stage).value
     return tuple(
         GuestInfo(name, notes[name].value if name in notes else usual)
-        for name in group.config.services.guests
+        for name in failover.config.services.guests
     )
 
 

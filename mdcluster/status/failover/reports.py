@@ -1,4 +1,4 @@
-"""The reply data, the waits and the changes of failover groups."""
+"""The reply data, the waits and the changes of failovers."""
 
 from collections.abc import Iterator, Mapping
 
@@ -20,10 +20,10 @@ from mdcluster.control.failover import (
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.model.failover import Group, Mode, Phase, Stage
+from mdcluster.core.model.failover import Failover, Mode, Phase, Stage
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.status import remembered
 from mdcluster.status.failover.guests import (
@@ -40,20 +40,22 @@ def array_names(view: NodeView) -> ArrayNames:
     return {e.state.uuid: e.state.name for e in view.entries if isinstance(e.state, ArrayState)}
 
 
-def is_managed(group: Group | None) -> bool:
-    """Return whether the group has an owner or is in automatic mode. The writer then refuses a
-    manual start or stop of the group's arrays."""
-    return group is not None and (group.ownership is not None or group.mode is Mode.AUTOMATIC)
+def is_managed(failover: Failover | None) -> bool:
+    """Return whether the failover has an owner or is in automatic mode. The writer then refuses a
+    manual start or stop of the failover's arrays."""
+    return failover is not None and (
+        failover.ownership is not None or failover.mode is Mode.AUTOMATIC
+    )
 
 
 def infos(view: NodeView) -> tuple[FailoverInfo, ...]:
     names = array_names(view) if view.cluster.failovers else {}
-    return tuple(describe(group, view.cluster, names) for group in view.cluster.failovers)
+    return tuple(describe(failover, view.cluster, names) for failover in view.cluster.failovers)
 
 
 def info_of(view: NodeView, array: str) -> FailoverInfo | None:
-    group = group_of(view.cluster, array)
-    return describe(group, view.cluster, array_names(view)) if group else None
+    failover = failover_of(view.cluster, array)
+    return describe(failover, view.cluster, array_names(view)) if failover else None
 
 
 def _voter_name(cluster: ClusterState, node: NodeId) -> str:
@@ -61,27 +63,27 @@ def _voter_name(cluster: ClusterState, node: NodeId) -> str:
     return voter.name if voter else node
 
 
-def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> FailoverInfo:
-    config, services, ownership = group.config, group.config.services, group.ownership
-    state, owner = "waiting" if group.mode is Mode.AUTOMATIC else "stopped", ""
+def describe(failover: Failover, cluster: ClusterState, names: ArrayNames) -> FailoverInfo:
+    config, services, ownership = failover.config, failover.config.services, failover.ownership
+    state, owner = "waiting" if failover.mode is Mode.AUTOMATIC else "stopped", ""
     if ownership:
         state = (Stage.STOPPING if ownership.stage is Stage.RELEASING else ownership.stage).value
         owner = _voter_name(cluster, ownership.owner.node)
     return FailoverInfo(
-        name=names.get(group.key, group.key),
+        name=names.get(failover.key, failover.key),
         volumes=tuple(
             VolumeInfo(names.get(one.array, one.array), one.mount_point, one.mount_options)
             for one in services.volumes
         ),
-        mode=group.mode.value,
+        mode=failover.mode.value,
         state=state,
         owner=owner,
         epoch=ownership.epoch if ownership else 0,
-        cause=group.cause.value,
-        former_owner=group.former_owner,
-        target=group.target,
-        problem=group.problem,
-        failures=tuple(ServiceFailure(one.node, one.detail) for one in group.failures),
+        cause=failover.cause.value,
+        former_owner=failover.former_owner,
+        target=failover.target,
+        problem=failover.problem,
+        failures=tuple(ServiceFailure(one.node, one.detail) for one in failover.failures),
         address=services.address,
         interface=services.interface,
         units=services.units,
@@ -90,22 +92,22 @@ def describe(group: Group, cluster: ClusterState, names: ArrayNames) -> Failover
         reboots=config.reboots,
         layers=tuple(LayerInfo(one.kind.value, one.name) for one in services.layers),
         mapped=tuple(MappedInfo(x.name, x.mount_point, x.mount_options) for x in services.mapped),
-        step=group.step,
-        has_fault=group.has_fault,
-        failed_move=group.failed_move,
-        earlier_failures=group.earlier_failures,
-        failed_starts=remembered.failed_starts(group),
+        step=failover.step,
+        has_fault=failover.has_fault,
+        failed_move=failover.failed_move,
+        earlier_failures=failover.earlier_failures,
+        failed_starts=remembered.failed_starts(failover),
         partitions=tuple(
             PartitionInfo(names.get(x.array, x.array), x.partition, x.mount_point, x.mount_options)
             for x in services.array_parts
         ),
         binds=tuple(BindInfo(x.source, x.mount_point, x.mount_options) for x in services.binds),
         more_addresses=services.more_addresses,
-        is_changing=group.former_services is not None,
-        failed_change=group.failed_change,
-        guests=guest_infos(group),
-        migration=group.migration.phase.value if group.migration else "",
-        peer=_voter_name(cluster, group.migration.peer.node) if group.migration else "",
+        is_changing=failover.former_services is not None,
+        failed_change=failover.failed_change,
+        guests=guest_infos(failover),
+        migration=failover.migration.phase.value if failover.migration else "",
+        peer=_voter_name(cluster, failover.migration.peer.node) if failover.migration else "",
     )
 
 
@@ -185,19 +187,19 @@ def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
     return f"{taken}; the writer keeps trying"
 
 
-def group_differences(
+def failover_differences(
     before: ClusterState, after: ClusterState, names: ArrayNames
-) -> Iterator[tuple[Group, str]]:
-    """Yield each group that was set up or removed, or whose settings or reported status have
+) -> Iterator[tuple[Failover, str]]:
+    """Yield each failover that was set up or removed, or whose settings or reported status have
     changed, with a description of the change."""
-    old, new = ({group.key: group for group in one.failovers} for one in (before, after))
-    for key, group in (old | new).items():
+    old, new = ({failover.key: failover for failover in one.failovers} for one in (before, after))
+    for key, failover in (old | new).items():
         if key not in new:
-            yield group, "removed"
-        elif group != old.get(key):
+            yield failover, "removed"
+        elif failover != old.get(key):
             was = describe(old[key], before, names) if key in old else None
-            if text := "; ".join(_differences(was, describe(group, after, names))):
-                yield group, text
+            if text := "; ".join(_differences(was, describe(failover, after, names))):
+                yield failover, text
 
 
 def _whereabouts(info: FailoverInfo) -> object:

@@ -46,8 +46,8 @@ def situation_of(
     )
 
 
-def owner_of(situation: Situation, group: model.Group) -> str:
-    voter = situation.cluster.voter(group.ownership.owner.node) if group.ownership else None
+def owner_of(situation: Situation, failover: model.Failover) -> str:
+    voter = situation.cluster.voter(failover.ownership.owner.node) if failover.ownership else None
     return voter.name if voter else ""
 
 
@@ -73,7 +73,7 @@ def _with_failover_change(situation: Situation, change: changes.FailoverChange) 
     if not isinstance(cluster, ClusterState):
         return situation
     ended = (x for x in cluster.failovers if x.mode in (model.Mode.STOPPED, model.Mode.REMOVED))
-    stopped = {array for group in ended for array in group.arrays if group.ownership}
+    stopped = {array for failover in ended for array in failover.arrays if failover.ownership}
     arrays = {uuid: state for uuid, state in situation.arrays.items() if uuid not in stopped}
     return replace(situation, cluster=cluster, arrays=arrays)
 
@@ -95,20 +95,23 @@ def _with_array_change(situation: Situation, change: changes.ArrayChange, force:
 
 def with_only(situation: Situation, arrays: Collection[ArrayId]) -> Situation:
     """Leave out all arrays but these and those of the failovers."""
-    kept = {*arrays, *(array for group in situation.cluster.failovers for array in group.arrays)}
+    kept = {
+        *arrays,
+        *(array for failover in situation.cluster.failovers for array in failover.arrays),
+    }
     return replace(situation, arrays={x: one for x, one in situation.arrays.items() if x in kept})
 
 
-def with_owner(situation: Situation, group: model.Group, name: str) -> Situation:
-    """Return the situation once the group runs on that voter."""
+def with_owner(situation: Situation, failover: model.Failover, name: str) -> Situation:
+    """Return the situation once the failover runs on that voter."""
     cluster, voter = situation.cluster, situation.cluster.voter_named(name)
     assert voter and voter.node
     owner = Incarnation(voter.node, "")
-    ownership = model.Ownership(owner, (1,) * len(group.arrays), model.Stage.RUNNING)
-    groups = {one.key: one for one in cluster.failovers}
-    groups[group.key] = replace(group, ownership=ownership, target="", migration=None)
-    moved = {x: replace(situation.arrays[x], running=(owner,)) for x in group.arrays}
-    cluster = replace(cluster, failovers=tuple(groups.values()))
+    ownership = model.Ownership(owner, (1,) * len(failover.arrays), model.Stage.RUNNING)
+    failovers = {one.key: one for one in cluster.failovers}
+    failovers[failover.key] = replace(failover, ownership=ownership, target="", migration=None)
+    moved = {x: replace(situation.arrays[x], running=(owner,)) for x in failover.arrays}
+    cluster = replace(cluster, failovers=tuple(failovers.values()))
     return replace(situation, cluster=cluster, arrays={**situation.arrays, **moved})
 
 
@@ -143,10 +146,10 @@ def with_examples(situation: Situation) -> Situation:
     everyone = tuple(Incarnation(voter.node, "") for voter in voters if voter.node)
     shared = _mirror("a shared mirror", sites, everyone)
     moving = replace(_mirror("a failover", sites, ()), exclusive=True)
-    group = model.Group(model.FailoverConfig(model.Services((model.Volume(moving.uuid),))))
+    failover = model.Failover(model.FailoverConfig(model.Services((model.Volume(moving.uuid),))))
     arrays = {shared.uuid: shared, moving.uuid: moving}
     cluster = replace(situation.cluster, failovers=())
-    return with_owner(replace(situation, cluster=cluster, arrays=arrays), group, owner)
+    return with_owner(replace(situation, cluster=cluster, arrays=arrays), failover, owner)
 
 
 def _mirror(name: str, sites: list[str], running: tuple[Incarnation, ...]) -> ArrayState:

@@ -8,7 +8,7 @@ from mdcluster.control.forecast import first_few, if_any_fails
 from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.rules.forecast.facts import Flaw, Provider, Remedy, Situation, difference_of
 from mdcluster.core.rules.forecast.outcomes import Cause, Loss, LossKind, Obstacle, Outcome, Verdict
 from mdcluster.core.view import NodeView
@@ -101,7 +101,7 @@ class Words:
         return cause.obstacle, cause.nodes, "" if cause.devices else cause.detail
 
     def findings(self, results: Iterable[tuple[Loss, ArrayId, Outcome]]) -> dict[Hashable, Finding]:
-        """Group the outcomes by the `key` of their cause.
+        """Failover the outcomes by the `key` of their cause.
         If a cause stops any array, its finding lists only the losses and arrays with a stop."""
         found: dict[Hashable, Finding] = {}
         for loss, array, outcome in results:
@@ -148,16 +148,16 @@ class Words:
         return _explain(cause, self.array(next(iter(finding.arrays))))
 
     def _unrecorded(self, cause: Cause, array: ArrayId) -> tuple[str, str]:
-        group = group_of(self._situation.cluster, array)
-        difference = group and difference_of(self._situation, group)
+        failover = failover_of(self._situation.cluster, array)
+        difference = failover and difference_of(self._situation, failover)
         reason = f"the failover differs from its record on {cause.nodes[0]}: {cause.detail}"
-        if not (group and difference) or difference.remedy is Remedy.BY_HAND:
+        if not (failover and difference) or difference.remedy is Remedy.BY_HAND:
             return reason, "that is done"
         arrays = (
-            (*group.arrays[1:], *difference.missing_arrays) if difference.missing_arrays else ()
+            (*failover.arrays[1:], *difference.missing_arrays) if difference.missing_arrays else ()
         )
         listed = (f"--with-array={self.array(one)}" for one in arrays)
-        cure = mdcadm("--failover", self.array(group.key), "--mount=auto", *listed)
+        cure = mdcadm("--failover", self.array(failover.key), "--mount=auto", *listed)
         return reason, Hint("you run ", cure)
 
     def _unusable_copy(self, node: str, devices: list[DeviceId]) -> tuple[str, str]:

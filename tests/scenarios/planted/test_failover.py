@@ -47,7 +47,7 @@ BUGS = {
     "hands_over_in_a_placement": (FailoverReconciler, "is_placing", False, "placement"),
     "awaits_a_fenced_owner": (SuperblockWrites, "_has_live_user", lambda *_: True, "unrecorded"),
     "owner_takes_the_quorum": (policy, "may_fall_silent", lambda *_: True, "storage-quorum"),
-    "a_dropped_array_is_free_at_once": (rules, "holder_of", rules.group_of, "changes"),
+    "a_dropped_array_is_free_at_once": (rules, "holder_of", rules.failover_of, "changes"),
     "a_change_ends_unreported": (policy, "after_change", _ended_at_once, "changes"),
     "an_inactive_array_joins": (rules, "revised", lambda group, _: group, "changes"),
     "a_takeover_starts_every_guest": (services, "guests_off", lambda _: (), "guests"),

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from functools import partial
 from random import Random
 
-from mdcluster.core.rules.failover.lifecycle import group_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.rules.forecast import forecast as forecasting
 from mdcluster.core.rules.forecast.accesses import Access
 from mdcluster.core.rules.forecast.cables import VARIANTS
@@ -201,7 +201,7 @@ def _cut_off_disks(cluster, loss, hosts):
 def _fate(cluster, before, lost_us):
     """An array survives if it takes writes on each of its nodes that still hears the writer."""
     world, writer, uuid = cluster.world, cluster.writer, before.uuid
-    group, users = group_of(cluster.state, uuid), cluster.users(before)
+    group, users = failover_of(cluster.state, uuid), cluster.users(before)
     if writer is None:
         return Fate()
     if group:

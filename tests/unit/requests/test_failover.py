@@ -56,7 +56,7 @@ STACK = Stack(
     (model.FileSystem("vg-a", "/srv/a", "noatime"), model.FileSystem("vg-b", "/srv/b")),
 )
 STACKED = FailoverConfig(replace(PLAIN.services, layers=STACK.layers, mapped=STACK.mapped))
-GIVEN_UP = model.Group(PLAIN, Mode.FAILED, failures=(model.Failure("n1", "no socket"),) * 4)
+GIVEN_UP = model.Failover(PLAIN, Mode.FAILED, failures=(model.Failure("n1", "no socket"),) * 4)
 
 
 def view(*groups, level=7):
@@ -66,12 +66,12 @@ def view(*groups, level=7):
 
 
 def owned(node, stage=Stage.RUNNING, **fields):
-    return model.Group(
+    return model.Failover(
         PLAIN, ownership=model.Ownership(kit.INCARNATIONS[node], (node + 1,), stage), **fields
     )
 
 
-LOST = model.Group(PLAIN, cause=Cause.HOST_LOST, former_owner="n0")
+LOST = model.Failover(PLAIN, cause=Cause.HOST_LOST, former_owner="n0")
 MOVED = owned(1, cause=Cause.COMMAND, former_owner="n0")
 NO_CARRIER = owned(0, problem="no carrier", has_fault=True)
 
@@ -95,7 +95,7 @@ def test_values_are_stored_in_their_canonical_form():
 
 def test_a_repeated_command_changes_only_what_it_gives():
     old = new_config(typed(FULL), view())
-    seen = view(model.Group(old))
+    seen = view(model.Failover(old))
     assert new_config(typed("--with-array=logs"), seen) == old
     assert new_config(typed("--no-reboot"), seen) == replace(old, reboots=False)
     cleared = typed("--mount= --unit= --address= --prefer= --with-array= --no-reboot")
@@ -149,7 +149,7 @@ def test_the_last_of_several_preferences_counts():
 
 
 def mounted(state, point, *nodes):
-    return model.Group(FailoverConfig(Services((Volume(state.uuid, point),)), nodes))
+    return model.Failover(FailoverConfig(Services((Volume(state.uuid, point),)), nodes))
 
 
 def warned(options, *groups):
@@ -171,7 +171,7 @@ def test_an_unlikely_mount_point_is_accepted_with_one_warning(option, point, war
     assert config.services.mount_points == (point,)
     (text,) = warned(option + point)
     assert point in text and warning in text
-    assert warned(f"{option}{point} --reboot", model.Group(config)) == []
+    assert warned(f"{option}{point} --reboot", model.Failover(config)) == []
 
 
 @pytest.mark.parametrize("point", ["/srv", "/srv/a/b"])
@@ -204,7 +204,7 @@ async def test_only_a_new_address_is_probed_and_an_older_daemon_is_passed_over()
         return await probe() if method == "failover_address_check" else []
 
     calls = Mock(call=call)
-    assert await warnings(calls, view(model.Group(config)).cluster, config) == []
+    assert await warnings(calls, view(model.Failover(config)).cluster, config) == []
     assert await warnings(calls, view().cluster, config) == ["n1: it is in use"]
 
 
@@ -212,7 +212,7 @@ async def test_only_a_new_address_is_probed_and_an_older_daemon_is_passed_over()
 def test_one_command_takes_the_whole_stack(mount):
     assert new_config(typed(f"--mount={mount}"), view(), STACK) == STACKED
     assert required_level(STACKED) == 8
-    shown = settings_of(*infos(view(model.Group(STACKED))))
+    shown = settings_of(*infos(view(model.Failover(STACKED))))
     assert shown["Layers"] == "LUKS secret, LVM vg (on data)"
     assert shown["Mounts"] == "vg-a on /srv/a (noatime), vg-b on /srv/b"
 
@@ -223,7 +223,7 @@ def test_a_stack_is_left_to_the_units_unless_one_of_its_mounts_is_named():
 
 
 def test_a_stored_stack_outlasts_other_changes():
-    seen = view(model.Group(STACKED))
+    seen = view(model.Failover(STACKED))
     remounted = STACK._replace(mapped=tuple(replace(x, mount_options="ro") for x in STACK.mapped))
     for options, found in (("", None), ("--mount=/srv/a", None), ("--mount=auto", remounted)):
         assert new_config(typed(options), seen, found) == STACKED
@@ -238,7 +238,7 @@ def test_a_stored_stack_outlasts_other_changes():
 def test_a_stack_that_cannot_move_is_refused():
     with pytest.raises(RequestError, match="also uses sda"):
         new_config(typed("--mount=auto"), view(), STACK._replace(problems=("also uses sda",)))
-    twin = model.Group(FailoverConfig(Services((Volume(LOGS.uuid),), layers=STACK.layers[1:])))
+    twin = model.Failover(FailoverConfig(Services((Volume(LOGS.uuid),), layers=STACK.layers[1:])))
     with pytest.raises(RequestError, match="volume group vg belongs to the failover of logs"):
         new_config(typed("--mount=auto"), view(twin), STACK)
 
@@ -267,7 +267,7 @@ def test_a_move_is_done_only_once_the_services_run_on_its_node():
             *infos(view(group))
         )
 
-    steps = owned(0, target="n1"), model.Group(PLAIN), owned(1, Stage.STARTING), owned(1)
+    steps = owned(0, target="n1"), model.Failover(PLAIN), owned(1, Stage.STARTING), owned(1)
     assert list(map(is_reached, steps)) == [False, False, False, True]
     for group, text in ((owned(0), "stays on n0"), (owned(2), "on n2"), (GIVEN_UP, "no socket")):
         with pytest.raises(RequestError, match=text):
@@ -297,12 +297,12 @@ def test_a_cure_has_no_command_that_the_failover_refuses(cure, options):
     [
         (owned(0), "running on n0", "healthy", False),
         (owned(0, Stage.STARTING), "starting on n0", "healthy", True),
-        (model.Group(PLAIN, Mode.STOPPED), "stopped", "healthy", False),
+        (model.Failover(PLAIN, Mode.STOPPED), "stopped", "healthy", False),
         (owned(0, Stage.STOPPING, problem="busy"), "stopping on n0", "blocked", True),
         (GIVEN_UP, "stopped, given up", "blocked", True),
         (owned(0, Stage.STARTING, step="checking"), "starting on n0, checking", "healthy", True),
         (NO_CARRIER, "running on n0, not serving", "blocked", True),
-        (model.Group(PLAIN, Mode.SUSPENDED), "stopped, suspended", "healthy", False),
+        (model.Failover(PLAIN, Mode.SUSPENDED), "stopped, suspended", "healthy", False),
         (replace(LOST, mode=Mode.SUSPENDED), "stopped, suspended (n0 was lost)", "blocked", True),
         (LOST, "waiting for a node (n0 was lost)", "blocked", True),
         (MOVED, "running on n1 (moved from n0 by a command)", "healthy", False),
@@ -345,7 +345,7 @@ def test_a_start_that_takes_over_a_minute_is_not_healthy():
 
 @pytest.mark.parametrize(("level", "span_s"), [(7, 20), (8, 916)])
 def test_the_tries_last_a_quarter_of_an_hour_once_they_can_be_counted(level, span_s):
-    group, paused_ms = model.Group(PLAIN, cause=Cause.SERVICE_FAILED), 0
+    group, paused_ms = model.Failover(PLAIN, cause=Cause.SERVICE_FAILED), 0
     while not policy.gives_up(group, level):
         paused_ms += policy.pause_ms(group, Timing())
         group = policy.at_level(policy.with_failure(group, "n0", "no DNS"), level)
@@ -397,7 +397,7 @@ def test_a_drain_that_cannot_finish_says_when_to_undrain(drained, condition):
 
 
 def test_advice_names_only_the_candidates():
-    seen = view(model.Group(replace(PLAIN, nodes=("n0", "n1")), problem="none is ready"))
+    seen = view(model.Failover(replace(PLAIN, nodes=("n0", "n1")), problem="none is ready"))
     assert views.named_waits(seen)[0].ends.startswith("n0 or n1 can take it")
     cluster = replace(seen.cluster, drained=("n2",))
     refusal = change_failover(cluster, MoveFailover(DATA.uuid, "n2"), {DATA.uuid: DATA})
@@ -412,7 +412,7 @@ def test_guests_take_the_open_volume_group_and_outlast_other_changes():
     assert (config.services.guests, config.services.layers) == (("web", "db"), found.layers)
     assert not new_config(args, seen, Stack()).services.layers
 
-    seen = view(model.Group(config), level=9)
+    seen = view(model.Failover(config), level=9)
     assert new_config(typed("--prefer=n1"), seen).services == config.services
     assert new_config(typed("--guest="), seen).services == replace(config.services, guests=())
     with pytest.raises(RequestError, match="--guest needs feature level 9"):

@@ -11,9 +11,9 @@ from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.failover import (
     ArrayPart,
     Bind,
+    Failover,
     FailoverConfig,
     FileSystem,
-    Group,
     Layer,
     LayerKind,
     Services,
@@ -75,7 +75,7 @@ def configured(options, found=None, old=None, level=9):
     command = grammar.parse(["--failover", "data", *shlex.split(options)])
     args = FailoverArgs("id", "data", **failover.settings(command))
     cluster = replace(
-        kit.CLUSTER, level=level, failovers=(Group(FailoverConfig(old)),) if old else ()
+        kit.CLUSTER, level=level, failovers=(Failover(FailoverConfig(old)),) if old else ()
     )
     return new_config(args, replace(kit.view(DATA, LOGS), cluster=cluster), found).services
 

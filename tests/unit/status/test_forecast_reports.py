@@ -21,7 +21,7 @@ from mdcluster.core.model.changes import (
     TransferWriter,
 )
 from mdcluster.core.model.cluster import ClusterState, Voter, Witness
-from mdcluster.core.model.failover import FailoverConfig, Group, Services, Volume
+from mdcluster.core.model.failover import Failover, FailoverConfig, Services, Volume
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.forecast.facts import (
     Difference,
@@ -322,7 +322,7 @@ async def test_a_transfer_warns_if_the_next_writer_could_not_fence():
     method = FenceMethod(Provider.RESERVATION, 0, (FenceDefect("", "no key"),))
     broken = NodeFacts(fencing=(method,))
     given = three_nodes(N1, exclusive=True, b=broken)
-    group = Group(FailoverConfig(Services((Volume(ARRAY),))))
+    group = Failover(FailoverConfig(Services((Volume(ARRAY),))))
     given = situations.with_owner(given, group, "a")
     (warning,) = await warnings_of(given, TransferWriter(N2.node))
     assert "r stops, because b could not fence a: no key" in warning

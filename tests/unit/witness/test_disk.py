@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 
 from mdcluster.core.effects import AccessWitness
-from mdcluster.core.model.failover import GROUPS_MAX
+from mdcluster.core.model.failover import FAILOVERS_MAX
 from mdcluster.core.model.witness import Bid, WitnessRecord
 from mdcluster.core.rules.standing import SURVEYED_MEMBERS_MAX
 from mdcluster.tools import mdcadm, mdcinspect
@@ -166,7 +166,7 @@ def test_init_refuses_a_member_and_a_small_or_missing_device(blank, tmp_path, ca
 
 def test_the_largest_bid_fits_into_a_slot(disk):
     uuids = [str(UUID(int=n)) for n in range(SURVEYED_MEMBERS_MAX)]
-    bid = Bid(uuids[0], True, False, tuple(uuids[:GROUPS_MAX]), tuple(uuids))
+    bid = Bid(uuids[0], True, False, tuple(uuids[:FAILOVERS_MAX]), tuple(uuids))
     record = WitnessRecord(uuids[0], "n" * 63, 1 << 31, 1 << 31, 1 << 50, bid)
     client = connect(disk, uuids[0])
     client.access(AccessWitness(client.read().id, record, None, False))

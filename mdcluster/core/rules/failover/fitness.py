@@ -11,7 +11,7 @@ from enum import IntEnum
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.failover import Group, Mode, Stage
+from mdcluster.core.model.failover import Failover, Mode, Stage
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.geometry import survives_without
@@ -31,15 +31,15 @@ class Condition:
     can_store: bool = True  # the node can write its journal
 
 
-def owner_name(cluster: ClusterState, group: Group) -> str:
-    """Return the node that has the group's services, or ''."""
-    ownership = group.ownership
+def owner_name(cluster: ClusterState, failover: Failover) -> str:
+    """Return the node that has the failover's services, or ''."""
+    ownership = failover.ownership
     is_owned = ownership is not None and ownership.stage is not Stage.RELEASING
     voter = cluster.voter(ownership.owner.node) if ownership and is_owned else None
     return voter.name if voter else ""
 
 
-def doubtful_groups(
+def doubtful_failovers(
     cluster: ClusterState, node: str, checks: Checks, unfit: Collection[ArrayId]
 ) -> frozenset[ArrayId]:
     """Return the failovers that a node would not serve if it lost contact with all others.
@@ -47,12 +47,12 @@ def doubtful_groups(
     `unfit` has those whose clients it cannot reach. An owner needs neither a start nor a fence.
     """
     return frozenset(
-        group.key
-        for group in cluster.failovers
-        if group.key in unfit
+        failover.key
+        for failover in cluster.failovers
+        if failover.key in unfit
         or (
-            (owner := owner_name(cluster, group)) != node
-            and (group.key in checks.failing or owner in checks.unfenceable)
+            (owner := owner_name(cluster, failover)) != node
+            and (failover.key in checks.failing or owner in checks.unfenceable)
         )
     )
 
@@ -62,24 +62,30 @@ def reaches_copy(state: ArrayState, unreached: Collection[DeviceId]) -> bool:
     return not missing or survives_without(state, *missing)
 
 
-def has_doubts(group: Group, node: str, condition: Condition) -> bool:
+def has_doubts(failover: Failover, node: str, condition: Condition) -> bool:
     """Return whether the writer tries this node only after the others."""
-    return group.key in condition.doubtful or any(one.node == node for one in group.failed_starts)
+    return failover.key in condition.doubtful or any(
+        one.node == node for one in failover.failed_starts
+    )
 
 
 def fitness(
     cluster: ClusterState,
-    group: Group,
+    failover: Failover,
     states: Iterable[ArrayState],
     node: str,
     condition: Condition,
 ) -> Fitness:
-    """`states` are the group's arrays. An owner keeps its group even if it is drained."""
+    """`states` are the failover's arrays. An owner keeps its failover even if it is drained."""
     may_take = (
-        group.mode is Mode.AUTOMATIC and condition.is_ready and is_candidate(cluster, group, node)
+        failover.mode is Mode.AUTOMATIC
+        and condition.is_ready
+        and is_candidate(cluster, failover, node)
     )
-    may_keep = group.mode in (Mode.AUTOMATIC, Mode.SUSPENDED) and owner_name(cluster, group) == node
+    may_keep = (
+        failover.mode in (Mode.AUTOMATIC, Mode.SUSPENDED) and owner_name(cluster, failover) == node
+    )
     has_storage = all(reaches_copy(state, condition.unreached) for state in states)
     if not (has_storage and (may_take or may_keep)):
         return Fitness.UNABLE
-    return Fitness.DOUBTFUL if has_doubts(group, node, condition) else Fitness.FIT
+    return Fitness.DOUBTFUL if has_doubts(failover, node, condition) else Fitness.FIT

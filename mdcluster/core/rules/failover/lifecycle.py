@@ -1,4 +1,4 @@
-"""Changes of failover groups, the commands that a group forbids, and the choice of its owner."""
+"""Changes of failovers, the commands that a failover forbids, and the choice of its owner."""
 
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -11,8 +11,8 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import NODE, Hint, mdcadm, run_first
 from mdcluster.core.model.failover import (
     Cause,
+    Failover,
     FailoverConfig,
-    Group,
     Mode,
     Ownership,
     Services,
@@ -29,13 +29,13 @@ Arrays = Mapping[ArrayId, ArrayState]
 _ELLIPSIS: Final = " ..."
 
 
-def group_of(cluster: ClusterState, array: str) -> Group | None:
-    return next((group for group in cluster.failovers if array in group.arrays), None)
+def failover_of(cluster: ClusterState, array: str) -> Failover | None:
+    return next((failover for failover in cluster.failovers if array in failover.arrays), None)
 
 
-def holder_of(cluster: ClusterState, array: str) -> Group | None:
-    """Return the group that has the array, or that is still dropping it in a change, or None."""
-    return next((group for group in cluster.failovers if array in group.held_arrays), None)
+def holder_of(cluster: ClusterState, array: str) -> Failover | None:
+    """Return the failover that has the array, or that is still dropping it in a change, or None."""
+    return next((failover for failover in cluster.failovers if array in failover.held_arrays), None)
 
 
 def join_epoch_of(state: ArrayState | None, node: Incarnation) -> int:
@@ -53,8 +53,8 @@ def has_all_arrays(ownership: Ownership, states: Iterable[ArrayState | None]) ->
     return tuple(join_epoch_of(one, ownership.owner) for one in states) == ownership.join_epochs
 
 
-def is_readonly(group: Group, array: ArrayId) -> bool:
-    return any(group.arrays[at] == array for at in group.readonly)
+def is_readonly(failover: Failover, array: ArrayId) -> bool:
+    return any(failover.arrays[at] == array for at in failover.readonly)
 
 
 def takeover_delay_ms(timing: Timing) -> int:
@@ -84,43 +84,45 @@ def clipped(detail: str) -> str:
 # --- the choice of the owner -----------------------------------------------------------------
 
 
-def is_candidate(cluster: ClusterState, group: Group, node: str) -> bool:
-    is_listed = not group.config.nodes or node in group.config.nodes
+def is_candidate(cluster: ClusterState, failover: Failover, node: str) -> bool:
+    is_listed = not failover.config.nodes or node in failover.config.nodes
     return is_listed and node not in cluster.drained and cluster.voter_named(node) is not None
 
 
 def best_node(
-    group: Group,
+    failover: Failover,
     nodes: Mapping[str, Incarnation],
     states: Sequence[ArrayState],
     sites: Mapping[str, str],
     unfit: Container[str] = (),
     doubted: Container[str] = (),
 ) -> str:
-    """Return the name of the best owner for the group among `nodes`, which must not be empty.
+    """Return the name of the best owner for the failover among `nodes`, which must not be empty.
 
     The target of a move comes first. Clients cannot reach the `unfit` nodes, so those come last.
     The `doubted` nodes are expected to fail but may well work, so they get their turn once the
-    others have failed. `sites` has each node's site, and `states` the group's arrays. Among equals,
-    a node wins if its site has an in-sync member of each array.
+    others have failed. `sites` has each node's site, and `states` the failover's arrays. Among
+    equals, a node wins if its site has an in-sync member of each array.
     """
-    preferred = group.config.preferred
-    target = group.origin if group.failed_move else group.target
-    stopped_on = group.former_owner if group.cause is Cause.COMMAND and not group.origin else ""
+    preferred = failover.config.preferred
+    target = failover.origin if failover.failed_move else failover.target
+    stopped_on = (
+        failover.former_owner if failover.cause is Cause.COMMAND and not failover.origin else ""
+    )
 
     def rank(name: str) -> tuple[int | str, ...]:
         site = sites.get(name, "")
         return (
             name != target,
             name in unfit,
-            sum(failure.node == name for failure in group.failures),
-            name != group.origin,
+            sum(failure.node == name for failure in failover.failures),
+            name != failover.origin,
             name in doubted,
             not join_epoch_of(states[0], nodes[name]),
             preferred.index(name) if name in preferred else len(preferred),
             name != stopped_on,
             not all(any(member.site == site for member in state.in_sync) for state in states),
-            site != sites.get(group.former_owner, ""),
+            site != sites.get(failover.former_owner, ""),
             name,
         )
 
@@ -135,60 +137,64 @@ def change_failover(
 ) -> ClusterState | Reason:
     match change:
         case changes.AdvanceFailover(before, after):
-            return _with_group(cluster, after) if before in cluster.failovers else cluster
+            return _with_failover(cluster, after) if before in cluster.failovers else cluster
         case changes.SetDrained(node, on):
             if on and cluster.voter_named(node) is None:
                 return unknown_node(cluster, node)
             kept = (x for x in cluster.drained if x != node and cluster.voter_named(x))
-            groups = tuple(_after_drain(cluster, group, change) for group in cluster.failovers)
-            return replace(cluster, drained=(*kept, node) if on else tuple(kept), failovers=groups)
+            failovers = tuple(
+                _after_drain(cluster, failover, change) for failover in cluster.failovers
+            )
+            return replace(
+                cluster, drained=(*kept, node) if on else tuple(kept), failovers=failovers
+            )
         case changes.SetFailover(config, definitions):
             result = _configure(cluster, config, arrays)
-            if isinstance(result, Group):
+            if isinstance(result, Failover):
                 result = with_definitions(result, definitions)
         case changes.SetFailoverMode() | changes.MoveFailover():
             result = _command(cluster, change, arrays)
         case _:
             assert_never(change)
-    return result if isinstance(result, Reason) else _with_group(cluster, result)
+    return result if isinstance(result, Reason) else _with_failover(cluster, result)
 
 
-def _owner_name(cluster: ClusterState, group: Group) -> str:
-    owner = cluster.voter(group.ownership.owner.node) if group.ownership else None
+def _owner_name(cluster: ClusterState, failover: Failover) -> str:
+    owner = cluster.voter(failover.ownership.owner.node) if failover.ownership else None
     return owner.name if owner else ""
 
 
-def _after_drain(cluster: ClusterState, group: Group, change: changes.SetDrained) -> Group:
-    peer = cluster.voter(group.migration.peer.node) if group.migration else None
-    if change.node not in (_owner_name(cluster, group), peer and peer.name):
-        return group
-    group = _free_to_leave(group) if change.on else replace(group, failed_move="")
-    return _moving_cold(group, cold=change.on and change.cold)
+def _after_drain(cluster: ClusterState, failover: Failover, change: changes.SetDrained) -> Failover:
+    peer = cluster.voter(failover.migration.peer.node) if failover.migration else None
+    if change.node not in (_owner_name(cluster, failover), peer and peer.name):
+        return failover
+    failover = _free_to_leave(failover) if change.on else replace(failover, failed_move="")
+    return _moving_cold(failover, cold=change.on and change.cold)
 
 
-def _moving_cold(group: Group, *, cold: bool) -> Group:
-    return replace(group, moves_cold=cold and bool(group.config.services.guests))
+def _moving_cold(failover: Failover, *, cold: bool) -> Failover:
+    return replace(failover, moves_cold=cold and bool(failover.config.services.guests))
 
 
-def _free_to_leave(group: Group) -> Group:
-    """Return the group without its failures, its failed move and any request for a cold move, so
+def _free_to_leave(failover: Failover) -> Failover:
+    """Return the failover without its failures, its failed move and any request for a cold move, so
     that a command can try a move again.
 
-    A node with a listed failure counts as tried, so the group would otherwise go straight back to
-    its owner.
+    A node with a listed failure counts as tried, so the failover would otherwise go straight back
+    to its owner.
     """
-    return replace(without_failures(group), failed_move="", moves_cold=False)
+    return replace(without_failures(failover), failed_move="", moves_cold=False)
 
 
-def without_failures(group: Group) -> Group:
-    return replace(group, failures=(), earlier_failures=0)
+def without_failures(failover: Failover) -> Failover:
+    return replace(failover, failures=(), earlier_failures=0)
 
 
-def _with_group(cluster: ClusterState, group: Group) -> ClusterState:
-    groups = {one.key: one for one in (*cluster.failovers, group)}
-    if group.mode is Mode.REMOVED and group.ownership is None:
-        del groups[group.key]
-    return replace(cluster, failovers=tuple(groups.values()))
+def _with_failover(cluster: ClusterState, failover: Failover) -> ClusterState:
+    failovers = {one.key: one for one in (*cluster.failovers, failover)}
+    if failover.mode is Mode.REMOVED and failover.ownership is None:
+        del failovers[failover.key]
+    return replace(cluster, failovers=tuple(failovers.values()))
 
 
 def _name_of(array: ArrayId, arrays: Arrays) -> str:
@@ -202,91 +208,91 @@ def unknown_node(cluster: ClusterState, node: str) -> Reason:
 
 def _command(
     cluster: ClusterState, change: changes.SetFailoverMode | changes.MoveFailover, arrays: Arrays
-) -> Group | Reason:
-    group, name = group_of(cluster, change.group), _name_of(change.group, arrays)
-    if group is None:
+) -> Failover | Reason:
+    failover, name = failover_of(cluster, change.group), _name_of(change.group, arrays)
+    if failover is None:
         return Reason(Code.NOT_FOUND, f"{name} has no failover", "set it up with --failover")
-    group = replace(group, target="", problem="", has_fault=False, failed_move="")
-    group = _moving_cold(group, cold=isinstance(change, changes.MoveFailover) and change.cold)
+    failover = replace(failover, target="", problem="", has_fault=False, failed_move="")
+    failover = _moving_cold(failover, cold=isinstance(change, changes.MoveFailover) and change.cold)
     if isinstance(change, changes.SetFailoverMode):
-        return _in_mode(group, change.mode)
+        return _in_mode(failover, change.mode)
     if cluster.voter_named(change.node) is None:
         return unknown_node(cluster, change.node)
-    if change.node in cluster.drained and change.node in (group.config.nodes or cluster.drained):
+    if change.node in cluster.drained and change.node in (failover.config.nodes or cluster.drained):
         hint = run_first("--undrain", change.node)
         return Reason(Code.CONFLICT, f"{change.node} is drained", hint)
-    if not is_candidate(cluster, group, change.node):
-        return Reason(Code.CONFLICT, f"{name} may run only on {', '.join(group.config.nodes)}")
-    if group.mode is Mode.SUSPENDED:
+    if not is_candidate(cluster, failover, change.node):
+        return Reason(Code.CONFLICT, f"{name} may run only on {', '.join(failover.config.nodes)}")
+    if failover.mode is Mode.SUSPENDED:
         hint = run_first("--failover-resume", name)
         return Reason(Code.CONFLICT, f"the failover of {name} is suspended", hint)
-    return replace(_in_mode(group, Mode.AUTOMATIC), target=change.node)
+    return replace(_in_mode(failover, Mode.AUTOMATIC), target=change.node)
 
 
-def _in_mode(group: Group, mode: Mode) -> Group:
+def _in_mode(failover: Failover, mode: Mode) -> Failover:
     if mode is Mode.AUTOMATIC:
-        return replace(without_failures(group), mode=mode)
+        return replace(without_failures(failover), mode=mode)
     if mode is Mode.SUSPENDED:
-        return replace(group, mode=mode)
-    return replace(group, mode=mode, origin="", readonly=())
+        return replace(failover, mode=mode)
+    return replace(failover, mode=mode, origin="", readonly=())
 
 
 def settings_refusal(
     cluster: ClusterState, config: FailoverConfig, arrays: Arrays
 ) -> Reason | None:
-    """Return why the group cannot have the settings `config`, or None.
+    """Return why the failover cannot have the settings `config`, or None.
 
-    This does not check that the owner of a running group has the arrays that `config` adds.
+    This does not check that the owner of a running failover has the arrays that `config` adds.
     """
     if refusal := _config_refusal(cluster, config):
         return refusal
-    new = Group(config)
-    others = [group for group in cluster.failovers if group.key != new.key]
-    if len(others) >= model.GROUPS_MAX:
-        return Reason(Code.LIMIT, f"a cluster can have at most {model.GROUPS_MAX} failovers")
+    new = Failover(config)
+    others = [failover for failover in cluster.failovers if failover.key != new.key]
+    if len(others) >= model.FAILOVERS_MAX:
+        return Reason(Code.LIMIT, f"a cluster can have at most {model.FAILOVERS_MAX} failovers")
     for array in new.arrays:
         if refusal := unfit_array_refusal(array, arrays.get(array)):
             return refusal
     for other in others:
         if refusal := _overlap_refusal(config.services, other, arrays):
             return refusal
-    old = group_of(cluster, new.key)
+    old = failover_of(cluster, new.key)
     if old and old.ownership and old.config.services != config.services:
         return _live_change_refusal(cluster, old, _name_of(new.key, arrays))
     return None
 
 
-def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Group | Reason:
+def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Failover | Reason:
     if refusal := settings_refusal(cluster, config, arrays):
         return refusal
-    new = Group(config)
-    if (old := group_of(cluster, new.key)) is None:
+    new = Failover(config)
+    if (old := failover_of(cluster, new.key)) is None:
         return new
     owner, name = _owner_name(cluster, old), _name_of(new.key, arrays)
-    group = replace(_reconfigured(old, new, owner), failed_change="")
+    failover = replace(_reconfigured(old, new, owner), failed_change="")
     if not old.ownership or old.config.services == config.services:
-        return group
-    if changed := revised(group, arrays):
+        return failover
+    if changed := revised(failover, arrays):
         return replace(changed, former_services=old.config.services)
     cause = f"an array can join {name} only while it is active on {owner}, where {name} runs"
     return Reason(Code.CONFLICT, cause, f"activate it on {owner}, and repeat the command")
 
 
-def _live_change_refusal(cluster: ClusterState, group: Group, name: str) -> Reason | None:
-    """Return why the services of this group, which has an owner, cannot change at present, or None
-    if they can. `name` is the group's name for the message."""
-    assert group.ownership is not None
+def _live_change_refusal(cluster: ClusterState, failover: Failover, name: str) -> Reason | None:
+    """Return why the services of this failover, which has an owner, cannot change at present, or
+    None if they can. `name` is the failover's name for the message."""
+    assert failover.ownership is not None
     stop_first = run_first("--failover-stop", name)
     if not cluster.supports(Feature.LIVE_CHANGES):
         cause = f"the arrays, mounts, address and units of {name} cannot change while it runs"
         return Reason(Code.CONFLICT, cause, stop_first)
-    is_wanted = group.mode in (Mode.AUTOMATIC, Mode.SUSPENDED)
-    if group.ownership.stage is not Stage.RUNNING or not is_wanted:
+    is_wanted = failover.mode in (Mode.AUTOMATIC, Mode.SUSPENDED)
+    if failover.ownership.stage is not Stage.RUNNING or not is_wanted:
         cause = f"the services of {name} cannot change while they are starting or stopping"
         return Reason(Code.CONFLICT, cause, Hint("wait for that, or ", stop_first))
-    if group.migration:
+    if failover.migration:
         return Reason(Code.BUSY, f"{name} is being migrated", "try again afterwards")
-    if group.former_services:
+    if failover.former_services:
         return Reason(Code.BUSY, f"{name} is still being changed", "try again afterwards")
     if sum(1 for one in cluster.failovers if one.former_services) >= model.CHANGES_MAX:
         cause = f"{model.CHANGES_MAX} other failovers are being changed"
@@ -294,43 +300,46 @@ def _live_change_refusal(cluster: ClusterState, group: Group, name: str) -> Reas
     return None
 
 
-def revised(group: Group, arrays: Arrays) -> Group | None:
-    """Return the group with a new revision, which makes its owner change to the recorded services.
+def revised(failover: Failover, arrays: Arrays) -> Failover | None:
+    """Return the failover with a new revision, which makes its owner change to the recorded
+    services.
 
-    Return None if the owner lacks one of the group's arrays, or has activated the first one anew.
-    That array's activation identifies the present run of the services.
+    Return None if the owner lacks one of the failover's arrays, or has activated the first one
+    anew. That array's activation identifies the present run of the services.
     """
-    ownership = group.ownership
+    ownership = failover.ownership
     assert ownership is not None
-    epochs = tuple(join_epoch_of(arrays.get(array), ownership.owner) for array in group.arrays)
+    epochs = tuple(join_epoch_of(arrays.get(array), ownership.owner) for array in failover.arrays)
     if not all(epochs) or epochs[0] != ownership.join_epochs[0]:
         return None
     ownership = replace(ownership, join_epochs=epochs, revision=ownership.revision + 1)
-    return replace(group, ownership=ownership)
+    return replace(failover, ownership=ownership)
 
 
-def with_config(group: Group, config: FailoverConfig) -> Group:
-    """Return the group with `config` as its settings.
+def with_config(failover: Failover, config: FailoverConfig) -> Failover:
+    """Return the failover with `config` as its settings.
 
     The records of read-only arrays and of guests' states are renumbered for the new lists. They
     lose the arrays and guests that `config` drops.
     """
     arrays = config.services.arrays
-    readonly = tuple(at for at, array in enumerate(arrays) if is_readonly(group, array))
-    return with_guest_states(replace(group, config=config, readonly=readonly), guest_states(group))
+    readonly = tuple(at for at, array in enumerate(arrays) if is_readonly(failover, array))
+    return with_guest_states(
+        replace(failover, config=config, readonly=readonly), guest_states(failover)
+    )
 
 
-def _reconfigured(old: Group, new: Group, owner: str) -> Group:
+def _reconfigured(old: Failover, new: Failover, owner: str) -> Failover:
     mode = Mode.AUTOMATIC if old.mode is Mode.REMOVED else old.mode
     failed_move = old.failed_move if old.config.nodes == new.config.nodes else ""
-    group = replace(with_config(old, new.config), mode=mode, failed_move=failed_move)
+    failover = replace(with_config(old, new.config), mode=mode, failed_move=failed_move)
     is_excluded = owner and new.config.nodes and owner not in new.config.nodes
     # A command that changes only other settings does not ask for another move.
     asks_to_move = old.config.nodes != new.config.nodes or old.config == new.config
-    return _free_to_leave(group) if is_excluded and asks_to_move else group
+    return _free_to_leave(failover) if is_excluded and asks_to_move else failover
 
 
-def _overlap_refusal(services: Services, other: Group, arrays: Arrays) -> Reason | None:
+def _overlap_refusal(services: Services, other: Failover, arrays: Arrays) -> Reason | None:
     name = _name_of(other.key, arrays)
     wanted = _resources(services, arrays)
     for theirs in filter(None, (other.config.services, other.former_services)):
@@ -363,8 +372,8 @@ def _exceeds_size(config: FailoverConfig) -> bool:
 
 def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | None:
     services, nodes = config.services, (*config.nodes, *config.preferred)
-    if not 0 < len(services.volumes) <= model.GROUP_ARRAYS_MAX:
-        return Reason(Code.LIMIT, f"a failover has 1 to {model.GROUP_ARRAYS_MAX} arrays")
+    if not 0 < len(services.volumes) <= model.FAILOVER_ARRAYS_MAX:
+        return Reason(Code.LIMIT, f"a failover has 1 to {model.FAILOVER_ARRAYS_MAX} arrays")
     if any(one.array not in services.arrays for one in services.array_parts):
         return Reason(Code.INVALID, "a mount lies on an array that the failover does not have")
     if len(services.guests) > model.GUESTS_MAX:
@@ -387,7 +396,7 @@ def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | N
 def _resources(services: Services, arrays: Arrays) -> list[str]:
     """Return a label for each array, layer, mount point, unit, guest and address of the services.
 
-    No two groups may share one of these, since any two groups may meet on one host.
+    No two failovers may share one of these, since any two failovers may meet on one host.
     """
     return [
         *(f"the array {_name_of(volume.array, arrays)}" for volume in services.volumes),
@@ -402,15 +411,15 @@ def _resources(services: Services, arrays: Arrays) -> list[str]:
 def command_refusal(
     cluster: ClusterState, state: ArrayState, change: changes.Change
 ) -> Reason | None:
-    """Return why an administrator may not make this change to an array of a failover group, or None
-    if the change is allowed or the array is in no group.
+    """Return why an administrator may not make this change to an array of a failover, or None
+    if the change is allowed or the array is in no failover.
 
-    A change is refused if it would interfere with the group, as a start, stop or release can.
+    A change is refused if it would interfere with the failover, as a start, stop or release can.
     """
-    if (group := holder_of(cluster, state.uuid)) is None:
+    if (failover := holder_of(cluster, state.uuid)) is None:
         return None
     cause = f"{state.name} is managed by its failover"
-    is_managed = group.ownership is not None or group.mode is Mode.AUTOMATIC
+    is_managed = failover.ownership is not None or failover.mode is Mode.AUTOMATIC
     match change:
         case changes.StartArray(sync_only=True):
             return None
@@ -423,10 +432,12 @@ def command_refusal(
             | changes.ForgetArray()
         ):
             return Reason(Code.CONFLICT, cause, run_first("--failover-remove", state.name))
-        case changes.SetReadonly(on=False) if not state.active and is_readonly(group, state.uuid):
+        case changes.SetReadonly(on=False) if not state.active and is_readonly(
+            failover, state.uuid
+        ):
             cure = mdcadm("--failover-stop", state.name).then("--failover-resume", state.name)
             return Reason(Code.CONFLICT, cause, Hint("to start it writable, run ", cure))
-        case changes.StartArray() if group.ownership is not None:
+        case changes.StartArray() if failover.ownership is not None:
             move = mdcadm("--failover-move", state.name, NODE)
             return Reason(Code.CONFLICT, cause, Hint("to move it with its services, run ", move))
         case changes.StartArray() | changes.StopArray() | changes.AdoptArray() if is_managed:

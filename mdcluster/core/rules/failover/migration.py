@@ -1,4 +1,4 @@
-"""The writer's decisions in a live migration, during which a group has two holders.
+"""The writer's decisions in a live migration, during which a failover has two holders.
 
     PREPARING -> OPENING -> SENDING -> SETTLING -> ENDING
                     ^          |        ^   |        ^
@@ -6,7 +6,7 @@
                     +-------------------- SPLIT -----+
 
 Guests move only from the owner to the peer. To move them back, the two swap their roles. Every
-phase gives each holder a `Duty`, and a new `Group.turn`. An agent confirms the turn once it has
+phase gives each holder a `Duty`, and a new `Failover.turn`. An agent confirms the turn once it has
 finished with its earlier duties, and the writer waits for that before it relies on the new one.
 
 No guest ever executes on two hosts, and none continues from stale memory:
@@ -33,7 +33,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import (
     Cause,
     Duty,
-    Group,
+    Failover,
     GuestState,
     Migration,
     Mode,
@@ -94,36 +94,36 @@ def obstacle(services: Services) -> str:
     return f"{services.units[0]} cannot run on two hosts" if services.units else ""
 
 
-def moves_live(group: Group) -> bool:
-    return bool(group.config.services.guests) and not group.moves_cold
+def moves_live(failover: Failover) -> bool:
+    return bool(failover.config.services.guests) and not failover.moves_cold
 
 
-def begun(group: Group, peer: Incarnation) -> Group:
-    if why := obstacle(group.config.services):
-        return _failed(group, why)
-    return _in_phase(replace(group, migration=Migration(peer)), Phase.PREPARING)
+def begun(failover: Failover, peer: Incarnation) -> Failover:
+    if why := obstacle(failover.config.services):
+        return _failed(failover, why)
+    return _in_phase(replace(failover, migration=Migration(peer)), Phase.PREPARING)
 
 
-def peer_view(group: Group) -> Group:
-    """Return the group as if the migration's peer were its owner.
+def peer_view(failover: Failover) -> Failover:
+    """Return the failover as if the migration's peer were its owner.
 
     Until the peer has all arrays, the result has no owner.
     """
-    assert group.migration is not None
-    return replace(group, ownership=group.migration.holding, cause=group.migration.cause)
+    assert failover.migration is not None
+    return replace(failover, ownership=failover.migration.holding, cause=failover.migration.cause)
 
 
-def as_seen_by(group: Group, node: NodeId) -> Group:
-    """Return the group with `node` as its owner if that node is the peer of a migration.
+def as_seen_by(failover: Failover, node: NodeId) -> Failover:
+    """Return the failover with `node` as its owner if that node is the peer of a migration.
 
-    Otherwise return the group unchanged. Both holders can thus follow an owner's rules.
+    Otherwise return the failover unchanged. Both holders can thus follow an owner's rules.
     """
-    is_peer = group.migration is not None and group.migration.peer.node == node
-    return peer_view(group) if is_peer else group
+    is_peer = failover.migration is not None and failover.migration.peer.node == node
+    return peer_view(failover) if is_peer else failover
 
 
-def duty_of(group: Group, node: NodeId) -> Duty:
-    if (migration := group.migration) is None:
+def duty_of(failover: Failover, node: NodeId) -> Duty:
+    if (migration := failover.migration) is None:
         return Duty.ALONE
     if migration.peer.node != node:
         return Duty.SEND if migration.phase is Phase.SENDING else Duty.SHARE
@@ -131,154 +131,160 @@ def duty_of(group: Group, node: NodeId) -> Duty:
     return Duty.RECEIVE if admits else Duty.SHARE
 
 
-def has_confirmed(group: Group, status: ServiceStatus | None) -> bool:
-    return status is not None and status.turn == group.turn
+def has_confirmed(failover: Failover, status: ServiceStatus | None) -> bool:
+    return status is not None and status.turn == failover.turn
 
 
-def may_activate(group: Group, owner: ServiceStatus | None) -> bool:
+def may_activate(failover: Failover, owner: ServiceStatus | None) -> bool:
     """Return whether the peer is due to get the arrays."""
-    is_preparing = _migration(group).phase is Phase.PREPARING
-    return is_preparing and has_confirmed(group, owner) and not _error(group, owner)
+    is_preparing = _migration(failover).phase is Phase.PREPARING
+    return is_preparing and has_confirmed(failover, owner) and not _error(failover, owner)
 
 
-def next_step(group: Group, facts: Facts) -> Group:
-    group = _with_reports(group, facts)
-    if _migration(group).holding is None:
-        return _before_activation(group, facts)
-    if after := _peer_leaves(group, facts.peer, facts):
+def next_step(failover: Failover, facts: Facts) -> Failover:
+    failover = _with_reports(failover, facts)
+    if _migration(failover).holding is None:
+        return _before_activation(failover, facts)
+    if after := _peer_leaves(failover, facts.peer, facts):
         return after
-    if after := _peer_leaves(_swapped(group, facts), facts.owner, facts, was_owner=True):
+    if after := _peer_leaves(_swapped(failover, facts), facts.owner, facts, was_owner=True):
         return after
-    return _next_phase(group, facts)
+    return _next_phase(failover, facts)
 
 
 # --- the record ------------------------------------------------------------------------------
 
 
-def _migration(group: Group) -> Migration:
-    assert group.migration is not None
-    return group.migration
+def _migration(failover: Failover) -> Migration:
+    assert failover.migration is not None
+    return failover.migration
 
 
-def _ownership(group: Group) -> Ownership:
-    assert group.ownership is not None
-    return group.ownership
+def _ownership(failover: Failover) -> Ownership:
+    assert failover.ownership is not None
+    return failover.ownership
 
 
-def _names(group: Group, facts: Facts) -> tuple[str, str]:
+def _names(failover: Failover, facts: Facts) -> tuple[str, str]:
     """Return the names of the owner and the peer."""
-    return facts.name_of(_ownership(group).owner.node), facts.name_of(_migration(group).peer.node)
-
-
-def _in_phase(group: Group, phase: Phase) -> Group:
-    migration = replace(_migration(group), phase=phase)
-    group = replace(group, problem="", has_fault=False, step="")
-    return replace(group, migration=migration, turn=group.turn + 1)
-
-
-def _failed(group: Group, why: str) -> Group:
-    """Return the group with its move given up until the next command.
-
-    `why` is recorded as the reason, unless the group has one already.
-    """
-    return replace(group, target="", failed_move=group.failed_move or clipped(why))
-
-
-def _swapped(group: Group, facts: Facts) -> Group:
-    migration, ownership = _migration(group), _ownership(group)
-    former = replace(migration, peer=ownership.owner, holding=ownership, cause=group.cause)
-    swapped = replace(peer_view(group), migration=former)
-    return replace(swapped, former_owner=facts.name_of(migration.peer.node))
-
-
-def _with_peer_in(group: Group, stage: Stage) -> Group:
-    migration = _migration(group)
-    assert migration.holding is not None
-    holding = replace(migration.holding, stage=stage)
-    return replace(group, migration=replace(migration, holding=holding))
-
-
-def _dismissed(group: Group, cause: Cause, stage: Stage = Stage.STOPPING) -> Group:
-    """Return the group in the phase ENDING, in which the peer stops and gives up the arrays."""
-    group = replace(group, migration=replace(_migration(group), cause=cause))
-    return _in_phase(_with_peer_in(group, stage), Phase.ENDING)
-
-
-def _taken_over(group: Group, facts: Facts) -> Group:
-    """Record why the former owner, which is now the peer, has left."""
-    group = replace(group, cause=_migration(group).cause, former_owner=_names(group, facts)[1])
-    return replace(group, failed_move="", moves_cold=False)
-
-
-def _handed_over(group: Group, facts: Facts) -> Group:
-    return _taken_over(_dismissed(_swapped(group, facts), _planned_cause(group)), facts)
-
-
-def _planned_cause(group: Group) -> Cause:
-    return Cause.COMMAND if group.target else Cause.DRAINED
-
-
-def _dropped(group: Group) -> Group:
-    group = replace(group, migration=None, turn=group.turn + 1, problem="", has_fault=False)
-    return (
-        guests.without_guest_failures(group)
-        if _ownership(group).stage is Stage.RELEASING
-        else group
+    return facts.name_of(_ownership(failover).owner.node), facts.name_of(
+        _migration(failover).peer.node
     )
 
 
-def _with_reports(group: Group, facts: Facts) -> Group:
-    migration, status = _migration(group), facts.owner.status
-    if status and guests.is_current(group, status):
-        off = guests.guests_off(group) if migration.holding else ()
-        group = guests.with_reported_guests(group, status)
+def _in_phase(failover: Failover, phase: Phase) -> Failover:
+    migration = replace(_migration(failover), phase=phase)
+    failover = replace(failover, problem="", has_fault=False, step="")
+    return replace(failover, migration=migration, turn=failover.turn + 1)
+
+
+def _failed(failover: Failover, why: str) -> Failover:
+    """Return the failover with its move given up until the next command.
+
+    `why` is recorded as the reason, unless the failover has one already.
+    """
+    return replace(failover, target="", failed_move=failover.failed_move or clipped(why))
+
+
+def _swapped(failover: Failover, facts: Facts) -> Failover:
+    migration, ownership = _migration(failover), _ownership(failover)
+    former = replace(migration, peer=ownership.owner, holding=ownership, cause=failover.cause)
+    swapped = replace(peer_view(failover), migration=former)
+    return replace(swapped, former_owner=facts.name_of(migration.peer.node))
+
+
+def _with_peer_in(failover: Failover, stage: Stage) -> Failover:
+    migration = _migration(failover)
+    assert migration.holding is not None
+    holding = replace(migration.holding, stage=stage)
+    return replace(failover, migration=replace(migration, holding=holding))
+
+
+def _dismissed(failover: Failover, cause: Cause, stage: Stage = Stage.STOPPING) -> Failover:
+    """Return the failover in the phase ENDING, in which the peer stops and gives up the arrays."""
+    failover = replace(failover, migration=replace(_migration(failover), cause=cause))
+    return _in_phase(_with_peer_in(failover, stage), Phase.ENDING)
+
+
+def _taken_over(failover: Failover, facts: Facts) -> Failover:
+    """Record why the former owner, which is now the peer, has left."""
+    failover = replace(
+        failover, cause=_migration(failover).cause, former_owner=_names(failover, facts)[1]
+    )
+    return replace(failover, failed_move="", moves_cold=False)
+
+
+def _handed_over(failover: Failover, facts: Facts) -> Failover:
+    return _taken_over(_dismissed(_swapped(failover, facts), _planned_cause(failover)), facts)
+
+
+def _planned_cause(failover: Failover) -> Cause:
+    return Cause.COMMAND if failover.target else Cause.DRAINED
+
+
+def _dropped(failover: Failover) -> Failover:
+    failover = replace(
+        failover, migration=None, turn=failover.turn + 1, problem="", has_fault=False
+    )
+    return (
+        guests.without_guest_failures(failover)
+        if _ownership(failover).stage is Stage.RELEASING
+        else failover
+    )
+
+
+def _with_reports(failover: Failover, facts: Facts) -> Failover:
+    migration, status = _migration(failover), facts.owner.status
+    if status and guests.is_current(failover, status):
+        off = guests.guests_off(failover) if migration.holding else ()
+        failover = guests.with_reported_guests(failover, status)
         # Nobody starts a guest now, so a report that has one running is the older report.
-        states = guests.guest_states(group) | dict.fromkeys(off, GuestState.OFF)
-        group = guests.with_guest_states(group, states)
+        states = guests.guest_states(failover) | dict.fromkeys(off, GuestState.OFF)
+        failover = guests.with_guest_states(failover, states)
     if facts.peer.status:
         states = {one.name: one.state for one in facts.peer.status.guests}
-        states |= dict.fromkeys(guests.guests_off(group), GuestState.OFF)
-        group = guests.with_guest_states(group, guests.guest_states(group) | states)
-    if status and _ownership(group).stage is not Stage.RELEASING:
-        group = policy.with_status(group, status)
-    if status and migration.phase is Phase.SENDING and not group.problem:
-        group = replace(group, step=clipped(status.step))
-    return group
+        states |= dict.fromkeys(guests.guests_off(failover), GuestState.OFF)
+        failover = guests.with_guest_states(failover, guests.guest_states(failover) | states)
+    if status and _ownership(failover).stage is not Stage.RELEASING:
+        failover = policy.with_status(failover, status)
+    if status and migration.phase is Phase.SENDING and not failover.problem:
+        failover = replace(failover, step=clipped(status.step))
+    return failover
 
 
 # --- the departure of a holder ---------------------------------------------------------------
 
 
 def _peer_leaves(
-    group: Group, peer: Holder, facts: Facts, *, was_owner: bool = False
-) -> Group | None:
-    """Return the group after the peer's next step out of the migration, or None if none is due.
+    failover: Failover, peer: Holder, facts: Facts, *, was_owner: bool = False
+) -> Failover | None:
+    """Return the failover after the peer's next step out of the migration, or None if none is due.
 
     To apply this to the owner, the caller swaps the two roles and sets `was_owner`. So the holder
     that stays ends up as the owner.
     """
-    migration = _migration(group)
+    migration = _migration(failover)
     assert migration.holding is not None
     if migration.holding.stage is Stage.RELEASING:
-        return _dropped(group) if peer.fate is Fate.GONE else None
+        return _dropped(failover) if peer.fate is Fate.GONE else None
     is_live = migration.holding.stage in _LIVE_STAGES
     if peer.fate is Fate.CUT_OFF and (is_live or migration.cause is not Cause.STORAGE_LOST):
-        after = _dismissed(group, Cause.STORAGE_LOST)
+        after = _dismissed(failover, Cause.STORAGE_LOST)
     elif peer.fate is Fate.ENDED:
-        after = _dismissed(group, peer.cause if is_live else migration.cause, Stage.RELEASING)
+        after = _dismissed(failover, peer.cause if is_live else migration.cause, Stage.RELEASING)
     elif is_live and peer.fate is Fate.LAPSING:
-        after = _dismissed(group, peer.cause)
-    elif is_live and group.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
-        after = _dismissed(group, Cause.COMMAND)
-    elif is_live and _has_failed(peer) and (group.mode is Mode.AUTOMATIC or not was_owner):
-        after = _dismissed(group, Cause.SERVICE_FAILED)
+        after = _dismissed(failover, peer.cause)
+    elif is_live and failover.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
+        after = _dismissed(failover, Cause.COMMAND)
+    elif is_live and _has_failed(peer) and (failover.mode is Mode.AUTOMATIC or not was_owner):
+        after = _dismissed(failover, Cause.SERVICE_FAILED)
     else:
         return None
-    if not is_live or _ownership(group).stage not in _LIVE_STAGES:
+    if not is_live or _ownership(failover).stage not in _LIVE_STAGES:
         return after
     if was_owner:
         return _taken_over(after, facts)
-    why = _trouble(_migration(after).cause, _names(group, facts)[1], peer)
+    why = _trouble(_migration(after).cause, _names(failover, facts)[1], peer)
     return _failed(after, why) if why else after
 
 
@@ -298,133 +304,141 @@ def _trouble(cause: Cause, name: str, holder: Holder) -> str:
 # --- the phases ------------------------------------------------------------------------------
 
 
-def _before_activation(group: Group, facts: Facts) -> Group:
-    """Return the group after the next step of a migration whose peer has not had all arrays yet.
+def _before_activation(failover: Failover, facts: Facts) -> Failover:
+    """Return the failover after the next step of a migration whose peer has not had all arrays yet.
 
     The migration goes on to OPENING once the peer has them. It ends if either node is in trouble or
     the move is no longer wanted. The usual rules then deal with the owner.
     """
-    migration, (owner, name), peer = _migration(group), _names(group, facts), facts.peer
+    migration, (owner, name), peer = _migration(failover), _names(failover, facts), facts.peer
     if migration.phase is Phase.ENDING:
-        return _dropped(group) if peer.fate is Fate.GONE else _noting(group, peer.problem)
+        return _dropped(failover) if peer.fate is Fate.GONE else _noting(failover, peer.problem)
     is_sound = facts.owner.fate is Fate.SOUND and not _has_failed(facts.owner)
-    if not is_sound or _destination(group, facts) != name or group.moves_cold:
-        return _in_phase(group, Phase.ENDING)
+    if not is_sound or _destination(failover, facts) != name or failover.moves_cold:
+        return _in_phase(failover, Phase.ENDING)
     if peer.join_epochs:
-        holding = Ownership(migration.peer, peer.join_epochs, Stage.STARTING, group.restarts)
-        group = replace(group, migration=replace(migration, holding=holding))
-        return _in_phase(group, Phase.OPENING)
-    why = _error(group, facts.owner.status) or peer.problem
+        holding = Ownership(migration.peer, peer.join_epochs, Stage.STARTING, failover.restarts)
+        failover = replace(failover, migration=replace(migration, holding=holding))
+        return _in_phase(failover, Phase.OPENING)
+    why = _error(failover, facts.owner.status) or peer.problem
     if peer.fate is not Fate.SOUND:
         why = _trouble(peer.cause, name, peer)
     elif facts.is_late and not why:
-        why = f"{name if has_confirmed(group, facts.owner.status) else owner} has not got ready"
-    return _in_phase(_failed(group, why), Phase.ENDING) if why else group
+        why = f"{name if has_confirmed(failover, facts.owner.status) else owner} has not got ready"
+    return _in_phase(_failed(failover, why), Phase.ENDING) if why else failover
 
 
-def _next_phase(group: Group, facts: Facts) -> Group:
+def _next_phase(failover: Failover, facts: Facts) -> Failover:
     owner, peer = facts.owner.status, facts.peer.status
-    match phase := _migration(group).phase:
+    match phase := _migration(failover).phase:
         case Phase.OPENING:
-            return _open(group, facts)
-        case Phase.SENDING | Phase.HALTING if has_confirmed(group, owner):
-            why = _error(group, owner)
-            return _in_phase(_failed(group, why) if why else group, Phase.SETTLING)
+            return _open(failover, facts)
+        case Phase.SENDING | Phase.HALTING if has_confirmed(failover, owner):
+            why = _error(failover, owner)
+            return _in_phase(_failed(failover, why) if why else failover, Phase.SETTLING)
         case Phase.SENDING:
-            return group if _goes_on(group, facts) else _in_phase(group, Phase.HALTING)
+            return failover if _goes_on(failover, facts) else _in_phase(failover, Phase.HALTING)
         case Phase.SETTLING | Phase.SPLIT:
-            is_settled = has_confirmed(group, owner) and has_confirmed(group, peer)
-            return _settle(group, facts) if is_settled else group
+            is_settled = has_confirmed(failover, owner) and has_confirmed(failover, peer)
+            return _settle(failover, facts) if is_settled else failover
         case Phase.ENDING:
             is_stuck = peer is not None and peer.state is ServiceState.STUCK
-            return _noting(group, peer.detail if peer and is_stuck else facts.peer.problem)
+            return _noting(failover, peer.detail if peer and is_stuck else facts.peer.problem)
         case Phase.PREPARING | Phase.HALTING:
-            return group
+            return failover
         case _:
             assert_never(phase)
 
 
-def _open(group: Group, facts: Facts) -> Group:
-    migration, (owner, name) = _migration(group), _names(group, facts)
+def _open(failover: Failover, facts: Facts) -> Failover:
+    migration, (owner, name) = _migration(failover), _names(failover, facts)
     statuses = facts.owner.status, facts.peer.status
-    if why := _error(group, statuses[0]) or _error(group, statuses[1]):
-        group = _failed(group, why)
-    elif _goes_on(group, facts) and all(has_confirmed(group, one) for one in statuses):
-        return _in_phase(_both_running(group, facts), Phase.SENDING)
+    if why := _error(failover, statuses[0]) or _error(failover, statuses[1]):
+        failover = _failed(failover, why)
+    elif _goes_on(failover, facts) and all(has_confirmed(failover, one) for one in statuses):
+        return _in_phase(_both_running(failover, facts), Phase.SENDING)
     elif facts.is_late:
-        slow = name if has_confirmed(group, statuses[0]) else owner
-        group = _failed(group, f"{slow} has not got ready")
-    if _goes_on(group, facts):
-        return group
+        slow = name if has_confirmed(failover, statuses[0]) else owner
+        failover = _failed(failover, f"{slow} has not got ready")
+    if _goes_on(failover, facts):
+        return failover
     if migration.holding and migration.holding.stage is Stage.STARTING:  # It never had a guest.
-        return _dismissed(group, Cause.COMMAND)
-    return _in_phase(group, Phase.SETTLING)
+        return _dismissed(failover, Cause.COMMAND)
+    return _in_phase(failover, Phase.SETTLING)
 
 
-def _both_running(group: Group, facts: Facts) -> Group:
-    """Return the group with both holders marked as running, and their failed starts forgotten.
+def _both_running(failover: Failover, facts: Facts) -> Failover:
+    """Return the failover with both holders marked as running, and their failed starts forgotten.
 
     Call this once both have confirmed their duties, which shows that both have started.
     """
-    for name in _names(group, facts):
-        group = without_failed_start(group, name)
-    group = replace(group, ownership=replace(_ownership(group), stage=Stage.RUNNING), origin="")
-    return _with_peer_in(group, Stage.RUNNING)
+    for name in _names(failover, facts):
+        failover = without_failed_start(failover, name)
+    failover = replace(
+        failover, ownership=replace(_ownership(failover), stage=Stage.RUNNING), origin=""
+    )
+    return _with_peer_in(failover, Stage.RUNNING)
 
 
-def _settle(group: Group, facts: Facts) -> Group:
-    """Return the group after the next step, once no guest is in transit between the holders.
+def _settle(failover: Failover, facts: Facts) -> Failover:
+    """Return the failover after the next step, once no guest is in transit between the holders.
 
     A holder without guests leaves. If both have guests, the migration is tried again, is finished
     as a cold move, or waits in SPLIT.
     """
-    (owner, peer), destination = _names(group, facts), _destination(group, facts)
+    (owner, peer), destination = _names(failover, facts), _destination(failover, facts)
     has_left, has_arrived = not _has_guests(facts.owner), _has_guests(facts.peer)
     if has_left and (has_arrived or destination == peer):
-        return _handed_over(group, facts)
+        return _handed_over(failover, facts)
     if not has_arrived:
-        return _dismissed(group, Cause.COMMAND)
-    if destination and group.moves_cold:
-        return _stop_for(group, destination, facts)
+        return _dismissed(failover, Cause.COMMAND)
+    if destination and failover.moves_cold:
+        return _stop_for(failover, destination, facts)
     if destination == peer:
-        return _in_phase(group, Phase.OPENING)
+        return _in_phase(failover, Phase.OPENING)
     if destination == owner:
-        back = replace(_swapped(group, facts), cause=group.cause, former_owner=group.former_owner)
+        back = replace(
+            _swapped(failover, facts), cause=failover.cause, former_owner=failover.former_owner
+        )
         return _in_phase(back, Phase.OPENING)
     if destination:
-        group = _failed(group, f"only {owner} and {peer} can take its guests while they are split")
-    return replace(group, migration=replace(_migration(group), phase=Phase.SPLIT))
+        failover = _failed(
+            failover, f"only {owner} and {peer} can take its guests while they are split"
+        )
+    return replace(failover, migration=replace(_migration(failover), phase=Phase.SPLIT))
 
 
-def _stop_for(group: Group, destination: str, facts: Facts) -> Group:
-    """Return the group set up for a cold move: each holder other than `destination` shuts its
+def _stop_for(failover: Failover, destination: str, facts: Facts) -> Failover:
+    """Return the failover set up for a cold move: each holder other than `destination` shuts its
     guests down, and `destination` then starts them."""
-    owner, peer = _names(group, facts)
+    owner, peer = _names(failover, facts)
     if destination == peer:
-        return _handed_over(group, facts)
-    group = replace(_dismissed(group, Cause.COMMAND), moves_cold=False)
-    return group if destination == owner else replace(_handed_over(group, facts), origin=owner)
+        return _handed_over(failover, facts)
+    failover = replace(_dismissed(failover, Cause.COMMAND), moves_cold=False)
+    return (
+        failover if destination == owner else replace(_handed_over(failover, facts), origin=owner)
+    )
 
 
-def _destination(group: Group, facts: Facts) -> str:
+def _destination(failover: Failover, facts: Facts) -> str:
     """Return the node on which the administrator wants the guests, or '' if they may stay."""
-    if group.mode is not Mode.AUTOMATIC or group.failed_move:
+    if failover.mode is not Mode.AUTOMATIC or failover.failed_move:
         return ""
-    able = [name for name in _names(group, facts) if is_candidate(facts.cluster, group, name)]
-    return group.target or (able[0] if len(able) == 1 else "")
+    able = [name for name in _names(failover, facts) if is_candidate(facts.cluster, failover, name)]
+    return failover.target or (able[0] if len(able) == 1 else "")
 
 
-def _goes_on(group: Group, facts: Facts) -> bool:
-    return _destination(group, facts) == _names(group, facts)[1] and not group.moves_cold
+def _goes_on(failover: Failover, facts: Facts) -> bool:
+    return _destination(failover, facts) == _names(failover, facts)[1] and not failover.moves_cold
 
 
-def _error(group: Group, status: ServiceStatus | None) -> str:
-    return status.duty_error if status and has_confirmed(group, status) else ""
+def _error(failover: Failover, status: ServiceStatus | None) -> str:
+    return status.duty_error if status and has_confirmed(failover, status) else ""
 
 
 def _has_guests(holder: Holder) -> bool:
     return holder.status is not None and any(x.state in _LIVE_GUESTS for x in holder.status.guests)
 
 
-def _noting(group: Group, problem: str) -> Group:
-    return group if group.has_fault else replace(group, problem=clipped(problem))
+def _noting(failover: Failover, problem: str) -> Failover:
+    return failover if failover.has_fault else replace(failover, problem=clipped(problem))

@@ -1,4 +1,4 @@
-"""When a failover group tries again, moves for a fault, or goes back after a failed move."""
+"""When a failover tries again, moves for a fault, or goes back after a failed move."""
 
 from collections.abc import Collection, Iterable
 from dataclasses import replace
@@ -7,7 +7,7 @@ from typing import Final
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.failover import Cause, Group, Mode, ServiceState, ServiceStatus
+from mdcluster.core.model.failover import Cause, Failover, Mode, ServiceState, ServiceStatus
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.cluster.votes import is_host_quorum
@@ -22,8 +22,8 @@ from mdcluster.core.rules.failover.lifecycle import (
 from mdcluster.core.timing import Timing
 
 TRIES_MAX: Final = 32
-"""The writer gives up on a group after this many failures in a row. With the default timings, the
-pauses between the tries add up to more than a quarter of an hour."""
+"""The writer gives up on a failover after this many failures in a row. With the default timings,
+the pauses between the tries add up to more than a quarter of an hour."""
 
 _FAULTS: Final = (Cause.HOST_LOST, Cause.STORAGE_LOST, Cause.SERVICE_FAILED)
 
@@ -33,60 +33,67 @@ _FAULT_GRACE: Final = 2  # A link may be renegotiated, and other nodes may be ab
 _RELEASE_LIMIT: Final = 5
 
 
-def at_level(group: Group, level: int) -> Group:
-    """Return the group without the facts that a cluster of this feature level cannot store."""
-    if group.failed_starts and not Feature.REMEMBERED_FAILURES.exists_at(level):
-        group = replace(group, failed_starts=())
+def at_level(failover: Failover, level: int) -> Failover:
+    """Return the failover without the facts that a cluster of this feature level cannot store."""
+    if failover.failed_starts and not Feature.REMEMBERED_FAILURES.exists_at(level):
+        failover = replace(failover, failed_starts=())
     if Feature.FAILOVER_RETRIES.exists_at(level):
-        return group
+        return failover
     return replace(
-        group, earlier_failures=0, step="", has_fault=False, origin="", failed_move="", readonly=()
+        failover,
+        earlier_failures=0,
+        step="",
+        has_fault=False,
+        origin="",
+        failed_move="",
+        readonly=(),
     )
 
 
 # --- failures --------------------------------------------------------------------------------
 
 
-def with_failure(group: Group, node: str, detail: str) -> Group:
-    failures = (*group.failures, model.Failure(node, clipped(detail)))[-model.FAILURES_MAX :]
-    earlier = group.failure_count + 1 - len(failures)
-    return replace(group, failures=failures, earlier_failures=earlier)
+def with_failure(failover: Failover, node: str, detail: str) -> Failover:
+    failures = (*failover.failures, model.Failure(node, clipped(detail)))[-model.FAILURES_MAX :]
+    earlier = failover.failure_count + 1 - len(failures)
+    return replace(failover, failures=failures, earlier_failures=earlier)
 
 
-def pause_ms(group: Group, timing: Timing) -> int:
-    """Return how long a group without an owner waits before the writer tries to start it again.
+def pause_ms(failover: Failover, timing: Timing) -> int:
+    """Return how long a failover without an owner waits before the writer tries to start it again.
 
     The pause grows with the number of failures. It applies only after a failed service or a loss of
     storage, and not if a move names a target.
     """
-    if group.target or group.cause not in (Cause.SERVICE_FAILED, Cause.STORAGE_LOST):
+    if failover.target or failover.cause not in (Cause.SERVICE_FAILED, Cause.STORAGE_LOST):
         return 0
-    return timing.retry_max_ms * _PAUSES[min(group.failure_count, len(_PAUSES) - 1)]
+    return timing.retry_max_ms * _PAUSES[min(failover.failure_count, len(_PAUSES) - 1)]
 
 
-def awaits_agents(group: Group) -> bool:
+def awaits_agents(failover: Failover) -> bool:
     """Return whether the writer should wait a moment for a candidate whose agent, the part of the
     daemon that runs the services, is absent.
 
-    That agent may be starting. But a group that is down after a fault takes any node that is ready.
+    That agent may be starting. But a failover that is down after a fault takes any node that is
+    ready.
     """
-    is_down = group.ownership is None and not group.target
-    return not (is_down and group.cause in _FAULTS)
+    is_down = failover.ownership is None and not failover.target
+    return not (is_down and failover.cause in _FAULTS)
 
 
-def gives_up(group: Group, level: int) -> bool:
+def gives_up(failover: Failover, level: int) -> bool:
     limit = TRIES_MAX if Feature.FAILOVER_RETRIES.exists_at(level) else model.FAILURES_MAX
-    return group.mode is Mode.AUTOMATIC and group.failure_count >= limit
+    return failover.mode is Mode.AUTOMATIC and failover.failure_count >= limit
 
 
-def released(group: Group, level: int) -> Group:
-    """Return the group without an owner, for use when no node has its arrays any more.
+def released(failover: Failover, level: int) -> Failover:
+    """Return the failover without an owner, for use when no node has its arrays any more.
 
-    An automatic group becomes `FAILED` once its failures have reached the limit. That limit depends
-    on `level`, which is the cluster's feature level.
+    An automatic failover becomes `FAILED` once its failures have reached the limit. That limit
+    depends on `level`, which is the cluster's feature level.
     """
-    mode = Mode.FAILED if gives_up(group, level) else group.mode
-    return replace(group, ownership=None, mode=mode, problem="", restarts=0)
+    mode = Mode.FAILED if gives_up(failover, level) else failover.mode
+    return replace(failover, ownership=None, mode=mode, problem="", restarts=0)
 
 
 # --- the owner's state -----------------------------------------------------------------------
@@ -103,7 +110,7 @@ def may_fall_silent(
     return is_host_quorum(cluster, others, names, with_witness=True)
 
 
-def with_status(group: Group, status: ServiceStatus) -> Group:
+def with_status(failover: Failover, status: ServiceStatus) -> Failover:
     is_troubled = status.state in (ServiceState.FAILED, ServiceState.STUCK)
     problem = status.detail if is_troubled else status.fault
     if status.state is ServiceState.STOPPING:
@@ -111,27 +118,29 @@ def with_status(group: Group, status: ServiceStatus) -> Group:
     elif status.state is ServiceState.STARTING:
         problem = problem or status.detail  # A unit recovers from a crash.
     step = status.step if status.state is ServiceState.STARTING and not problem else ""
-    return replace(group, problem=clipped(problem), has_fault=bool(problem), step=clipped(step))
+    return replace(failover, problem=clipped(problem), has_fault=bool(problem), step=clipped(step))
 
 
-def with_readonly(group: Group, states: Iterable[ArrayState]) -> Group:
-    """Return the group with a record of which of its arrays are read-only.
+def with_readonly(failover: Failover, states: Iterable[ArrayState]) -> Failover:
+    """Return the failover with a record of which of its arrays are read-only.
 
     An array forgets that when it is deactivated, but must be read-only on the next owner too. The
-    group is unchanged unless its mode is `AUTOMATIC` or `SUSPENDED`.
+    failover is unchanged unless its mode is `AUTOMATIC` or `SUSPENDED`.
     """
-    if group.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
-        return group
-    return replace(group, readonly=tuple(at for at, state in enumerate(states) if state.readonly))
+    if failover.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
+        return failover
+    return replace(
+        failover, readonly=tuple(at for at, state in enumerate(states) if state.readonly)
+    )
 
 
-def moves_for_fault(group: Group, lasted_ms: int, timing: Timing) -> bool:
+def moves_for_fault(failover: Failover, lasted_ms: int, timing: Timing) -> bool:
     """Return whether a fault that has lasted `lasted_ms` justifies a move to a fit node.
 
     The moves end before `FAILURES_MAX` is reached, so that a fault which occurs on every node never
-    makes the writer give up on the group.
+    makes the writer give up on the failover.
     """
-    has_tries = group.failure_count < model.FAILURES_MAX - 1
+    has_tries = failover.failure_count < model.FAILURES_MAX - 1
     return has_tries and lasted_ms >= _FAULT_GRACE * timing.retry_max_ms
 
 
@@ -143,87 +152,90 @@ def fit_nodes(nodes: Iterable[str], unfit: Collection[str]) -> list[str]:
 # --- changes of running services -------------------------------------------------------------
 
 
-def after_change(group: Group, status: ServiceStatus, arrays: Arrays) -> Group:
-    """Return the group with its change of services ended, once the owner has reported the result.
+def after_change(failover: Failover, status: ServiceStatus, arrays: Arrays) -> Failover:
+    """Return the failover with its change of services ended, once the owner has reported the
+    result.
 
     If the owner has undone the change, the record also goes back to the former services.
     """
-    former, ownership = group.former_services, group.ownership
+    former, ownership = failover.former_services, failover.ownership
     if not (former and ownership) or status.revision != ownership.revision:
-        return group
-    ended = replace(group, former_services=None, failed_change=clipped(status.change_error))
+        return failover
+    ended = replace(failover, former_services=None, failed_change=clipped(status.change_error))
     if not status.change_error:
         return ended
     # The status is about the former services, so it restores the notes of their guests.
-    undone = with_config(ended, replace(group.config, services=former))
+    undone = with_config(ended, replace(failover.config, services=former))
     # An owner that has lost one of the former arrays is about to stop all services.
-    return revised(with_reported_guests(undone, status), arrays) or group
+    return revised(with_reported_guests(undone, status), arrays) or failover
 
 
 # --- failed moves ----------------------------------------------------------------------------
 
 
-def abandons_release(group: Group, waited_ms: int, timing: Timing, level: int) -> bool:
+def abandons_release(failover: Failover, waited_ms: int, timing: Timing, level: int) -> bool:
     """Return whether to start the services again on an owner that cannot deactivate an array.
 
     `waited_ms` is how long the writer has waited for that, and `level` the cluster's feature level.
     """
     return (
         Feature.FAILOVER_RETRIES.exists_at(level)
-        and group.mode is Mode.AUTOMATIC
-        and group.cause in (Cause.COMMAND, Cause.DRAINED, Cause.SERVICE_FAILED)
-        and not gives_up(group, level)
+        and failover.mode is Mode.AUTOMATIC
+        and failover.cause in (Cause.COMMAND, Cause.DRAINED, Cause.SERVICE_FAILED)
+        and not gives_up(failover, level)
         and waited_ms >= _RELEASE_LIMIT * timing.retry_max_ms
     )
 
 
-def sent_back(group: Group, why: str) -> Group:
-    """Return the group after a move has failed because its owner cannot deactivate an array.
+def sent_back(failover: Failover, why: str) -> Failover:
+    """Return the failover after a move has failed because its owner cannot deactivate an array.
 
     The result has no owner, and its next start is directed to that same node.
     """
-    group = replace(group, ownership=None, target="", problem="", restarts=group.restarts + 1)
-    return replace(group, origin=group.former_owner, failed_move=clipped(why))
+    failover = replace(
+        failover, ownership=None, target="", problem="", restarts=failover.restarts + 1
+    )
+    return replace(failover, origin=failover.former_owner, failed_move=clipped(why))
 
 
-def left_alone(group: Group) -> Group:
-    """Return the group as it is to be stored while it has no owner, and its mode (such as
+def left_alone(failover: Failover) -> Failover:
+    """Return the failover as it is to be stored while it has no owner, and its mode (such as
     `SUSPENDED`) lets it get none.
 
     It is unchanged unless it was suspended in the middle of a move. Then a fault is recorded,
     because the move was not meant to leave the services down.
     """
-    if group.mode is Mode.SUSPENDED and group.origin:
-        problem = f"it was suspended during its move from {group.origin}"
-        return replace(group, problem=clipped(problem), has_fault=True)
-    return group
+    if failover.mode is Mode.SUSPENDED and failover.origin:
+        problem = f"it was suspended during its move from {failover.origin}"
+        return replace(failover, problem=clipped(problem), has_fault=True)
+    return failover
 
 
 def eligible_nodes(
-    cluster: ClusterState, group: Group, ready: Collection[str], refused: Collection[str] = ()
+    cluster: ClusterState, failover: Failover, ready: Collection[str], refused: Collection[str] = ()
 ) -> list[str]:
-    """Return the `ready` nodes that may start the group. These are normally just its candidates.
+    """Return the `ready` nodes that may start the failover. These are normally just its candidates.
 
     The voter that a move has left is added as a last resort, even if it is drained or no longer a
     candidate. That happens if the move has failed, or all ready candidates have failed or `refused`
-    to activate the arrays, or the group has failed at least `FAILURES_MAX` times.
+    to activate the arrays, or the failover has failed at least `FAILURES_MAX` times.
     """
-    nodes = [name for name in ready if is_candidate(cluster, group, name)]
-    tried = {*refused, *(failure.node for failure in group.failures)}
-    is_last_resort = tried.issuperset(nodes) or group.failure_count >= model.FAILURES_MAX
-    is_usable = group.origin in ready and cluster.voter_named(group.origin) is not None
-    if is_usable and group.origin not in nodes and (group.failed_move or is_last_resort):
-        nodes.append(group.origin)
+    nodes = [name for name in ready if is_candidate(cluster, failover, name)]
+    tried = {*refused, *(failure.node for failure in failover.failures)}
+    is_last_resort = tried.issuperset(nodes) or failover.failure_count >= model.FAILURES_MAX
+    is_usable = failover.origin in ready and cluster.voter_named(failover.origin) is not None
+    if is_usable and failover.origin not in nodes and (failover.failed_move or is_last_resort):
+        nodes.append(failover.origin)
     return nodes
 
 
-def why_move_failed(cluster: ClusterState, group: Group, new_owner: str) -> str:
-    """Return why the group, which is about to start on `new_owner`, is back on the node that a move
-    has left. Return '' if there is no failed move."""
-    if new_owner != group.origin:
+def why_move_failed(cluster: ClusterState, failover: Failover, new_owner: str) -> str:
+    """Return why the failover, which is about to start on `new_owner`, is back on the node that a
+    move has left. Return '' if there is no failed move."""
+    if new_owner != failover.origin:
         return ""
-    if group.failed_move or is_candidate(cluster, group, new_owner):
-        return group.failed_move
-    if group.cause is Cause.SERVICE_FAILED and group.failures:
-        return clipped(f"on {group.failures[-1].node}, {group.failures[-1].detail}")
-    return group.problem or "no other candidate could take it"
+    if failover.failed_move or is_candidate(cluster, failover, new_owner):
+        return failover.failed_move
+    if failover.cause is Cause.SERVICE_FAILED and failover.failures:
+        return clipped(f"on {failover.failures[-1].node}, {failover.failures[-1].detail}")
+    return failover.problem or "no other candidate could take it"

@@ -28,7 +28,7 @@ def unplugged(situation: Situation, node: str) -> Situation:
             for x in facts.fencing
         ),
         witness_problem=facts.witness_problem or (_NO_LINK if loses_witness else ""),
-        unfit=(*facts.unfit, *(Unfitness(group, _NO_LINK) for group in facts.on_cable)),
+        unfit=(*facts.unfit, *(Unfitness(failover, _NO_LINK) for failover in facts.on_cable)),
     )
     return replace(situation, facts={**situation.facts, node: facts})
 

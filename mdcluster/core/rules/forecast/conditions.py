@@ -11,7 +11,7 @@ from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules.failover.fitness import Condition, doubtful_groups
+from mdcluster.core.rules.failover.fitness import Condition, doubtful_failovers
 from mdcluster.core.rules.forecast.facts import FenceDefect, FenceMethod, Flaw, NodeFacts, Provider
 
 _REFUSE_START = (Flaw.TWIN, Flaw.READ_ONLY)
@@ -37,10 +37,10 @@ def checks_of(
 ) -> Checks:
     refused = {one.device for one in facts.members if one.flaw in _REFUSE_START}
     failing = {one.group for one in facts.failing}
-    for group in cluster.failovers if refused else ():
-        states = (arrays[array] for array in group.arrays if array in arrays)
+    for failover in cluster.failovers if refused else ():
+        states = (arrays[array] for array in failover.arrays if array in arrays)
         if any(member.device in refused for state in states for member in state.writable):
-            failing.add(group.key)
+            failing.add(failover.key)
     # The process lock does not count, because it fences only a node whose daemon has died.
     methods = with_failed_fences(cluster, facts).fencing
     methods = tuple(one for one in methods if one.provider is not Provider.PROCESS)
@@ -64,7 +64,7 @@ def condition_in_tie(
     """
     return Condition(
         is_ready=checks.can_start and not facts.agent_problem,
-        doubtful=doubtful_groups(cluster, node, checks, [one.group for one in facts.unfit]),
+        doubtful=doubtful_failovers(cluster, node, checks, [one.group for one in facts.unfit]),
         unreached=frozenset(lost).union(x.device for x in facts.members if x.flaw in _FAIL_PROBE),
         can_store=checks.can_store,
     )
@@ -79,5 +79,5 @@ def reported_condition(
         return Condition()
     failing = tuple(x.key for x in cluster.failovers if checks.expects_failure(x.key))
     unfit = [one.group for one in facts.unfit]
-    doubtful = doubtful_groups(cluster, node, Checks(failing=failing), unfit)
+    doubtful = doubtful_failovers(cluster, node, Checks(failing=failing), unfit)
     return Condition(not facts.agent_problem, doubtful)

@@ -8,7 +8,7 @@ from typing import Final
 from mdcluster.core.events import NodeSpec
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.failover import Group, Unfitness
+from mdcluster.core.model.failover import Failover, Unfitness
 from mdcluster.core.model.ids import ArrayId, DeviceId, Text
 from mdcluster.core.timing import Timing
 
@@ -62,8 +62,8 @@ class Remedy(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """Something, such as a mount, that a failover group uses on its owner, but would lack on the
-    next owner because the group's stored settings do not provide it."""
+    """Something, such as a mount, that a failover uses on its owner, but would lack on the
+    next owner because the failover's stored settings do not provide it."""
 
     group: ArrayId
     detail: Text
@@ -110,9 +110,9 @@ class Situation:
     arrays_outlive_daemon: bool
 
 
-def difference_of(situation: Situation, group: Group) -> Difference | None:
+def difference_of(situation: Situation, failover: Failover) -> Difference | None:
     """Return the first difference that the failover's owner has found between what it runs and the
     failover's stored settings. Return None if no difference is known."""
-    voter = situation.cluster.voter(group.ownership.owner.node) if group.ownership else None
+    voter = situation.cluster.voter(failover.ownership.owner.node) if failover.ownership else None
     facts = situation.facts.get(voter.name) if voter else None
-    return next((x for x in (facts.differences if facts else ()) if x.group == group.key), None)
+    return next((x for x in (facts.differences if facts else ()) if x.group == failover.key), None)

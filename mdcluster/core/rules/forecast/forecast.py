@@ -80,26 +80,26 @@ def forecast(situation: Situation, wanted: Iterable[Loss] | None = None) -> Fore
     return {loss: table.row(loss) for loss in wanted}
 
 
-def planned_move(situation: Situation, group: model.Group, target: str = "") -> Outcome:
+def planned_move(situation: Situation, failover: model.Failover, target: str = "") -> Outcome:
     """Return the outcome of moving the failover to `target`, or to any other node if it is empty.
     `STOPS` means that no such node could take it. The time leaves out the stop of the services."""
     index = Index(situation)
-    owner = index.name_of(group.ownership.owner) if group.ownership else ""
-    if any(array not in situation.arrays for array in group.arrays):
+    owner = index.name_of(failover.ownership.owner) if failover.ownership else ""
+    if any(array not in situation.arrays for array in failover.arrays):
         return _stop(Cause(Obstacle.NO_COPY))
-    states = [situation.arrays[array] for array in group.arrays]
+    states = [situation.arrays[array] for array in failover.arrays]
     if target and target == owner:
         return Outcome(Verdict.CONTINUES, 0, (owner,), min(copies.count(x, ()) for x in states))
     nodes = index.alive & {target} if target else index.alive - {owner}
-    group = replace(group, cause=model.Cause.COMMAND, former_owner=owner, target=target)
+    failover = replace(failover, cause=model.Cause.COMMAND, former_owner=owner, target=target)
     # A move by command also tries the nodes on which a start has failed before.
-    group = replace(group, failures=(), earlier_failures=0, failed_starts=())
-    takeover = Succession(index, group, quorum.Side(index.alive), set()).among(nodes)
+    failover = replace(failover, failures=(), earlier_failures=0, failed_starts=())
+    takeover = Succession(index, failover, quorum.Side(index.alive), set()).among(nodes)
     if isinstance(takeover, Cause):
         return _stop(takeover)
     if takeover.node in index.without_facts:
         return _unknown([takeover.node])
-    outcomes = _as_recorded(situation, group, owner, [_moved(x, takeover, 0) for x in states])
+    outcomes = _as_recorded(situation, failover, owner, [_moved(x, takeover, 0) for x in states])
     if isinstance(outcomes, Cause):
         return _stop(outcomes)
     return min(outcomes, key=lambda one: (one.cause is None, one.copies))
@@ -115,15 +115,15 @@ def why_quorum_needs(situation: Situation, node: str) -> Cause | None:
 
 
 def _as_recorded(
-    situation: Situation, group: model.Group, owner: str, moves: list[Outcome]
+    situation: Situation, failover: model.Failover, owner: str, moves: list[Outcome]
 ) -> list[Outcome] | Cause:
-    """Adapt `moves`, the outcome of a move for each of the group's arrays, if the failover on
+    """Adapt `moves`, the outcome of a move for each of the failover's arrays, if the failover on
     `owner` differs from its stored settings.
 
     The next owner starts only the stored services, so each outcome gets the difference as its
     cause. If the difference would prevent that start, return only the cause.
     """
-    if (difference := difference_of(situation, group)) is None:
+    if (difference := difference_of(situation, failover)) is None:
         return moves
     cause = Cause(Obstacle.UNRECORDED, (owner,), (), difference.detail)
     return cause if difference.prevents_start else [replace(one, cause=cause) for one in moves]
@@ -153,13 +153,13 @@ class _Table:
 
     def _shape(self, state: ArrayState) -> Hashable:
         index = self._index
-        if state.uuid in index.groups or any(m.device in index.defective for m in state.members):
+        if state.uuid in index.failovers or any(m.device in index.defective for m in state.members):
             return state.uuid
         members = tuple((m.role, m.state, m.site) for m in state.members)
         return state.level, state.layout, state.raid_disks, members, state.running, bool(state.sync)
 
-    def _with_group(self, array: ArrayId) -> tuple[ArrayId, ...]:
-        return group.arrays if (group := self._index.groups.get(array)) else (array,)
+    def _with_failover(self, array: ArrayId) -> tuple[ArrayId, ...]:
+        return failover.arrays if (failover := self._index.failovers.get(array)) else (array,)
 
     def row(self, loss: Loss) -> dict[ArrayId, Outcome]:
         key: Hashable = loss
@@ -168,11 +168,14 @@ class _Table:
             if loss.name not in self._places:
                 return {}
             array, at = self._places[loss.name]
-            key, arrays = (self._shapes[array], at), self._with_group(array)
+            key, arrays = (self._shapes[array], at), self._with_failover(array)
         known, futures = self._known.setdefault(key, {}), None
         for array in arrays:
             if self._shapes[array] not in known:
-                futures, together = futures or _Futures(self._index, loss), self._with_group(array)
+                futures, together = (
+                    futures or _Futures(self._index, loss),
+                    self._with_failover(array),
+                )
                 outcomes = futures.worst([self._index.in_use[one] for one in together])
                 known.update(zip((self._shapes[one] for one in together), outcomes, strict=True))
         return {array: known[self._shapes[array]] for array in arrays}
@@ -227,7 +230,7 @@ class _Future:
     @cached_property
     def _arrays_by_successor(self) -> Counter[str]:
         index, counts = self._index, Counter[str]()
-        for arrays in {group.arrays for group in index.groups.values()}:
+        for arrays in {failover.arrays for failover in index.failovers.values()}:
             outcomes = self._before_other_takeovers([index.in_use[array] for array in arrays])
             if not isinstance(outcomes, Cause):
                 counts.update(one.nodes[0] for one in outcomes if one.verdict is Verdict.MOVES)
@@ -247,9 +250,9 @@ class _Future:
             return next(iter(self._stranded.values()))
         users = {index.name_of(one) for state in states for one in state.running}
         staying, silent = sorted(users & side.nodes), sorted(users - side.nodes)
-        group = index.groups.get(states[0].uuid)
+        failover = index.failovers.get(states[0].uuid)
         # The guests of a lost holder start again as they do after the loss of an only owner.
-        if not staying or (silent and group and group.migration):
+        if not staying or (silent and failover and failover.migration):
             return self._take_over(states, silent, lost)
         if cause := next(filter(None, map(self._stranded.get, staying)), None):
             return cause
@@ -269,9 +272,9 @@ class _Future:
         failover. The other is that a node cannot write its journal when an election or the failure
         of a member requires that.
         """
-        index, group = self._index, self._index.groups.get(state.uuid)
+        index, failover = self._index, self._index.failovers.get(state.uuid)
         for one in () if self._term.side.has_carrier else index.facts[staying[0]].unfit:
-            if group and one.group == group.key:
+            if failover and one.group == failover.key:
                 return Cause(Obstacle.UNFIT, (staying[0],), (), one.detail)
         # A node that cannot store a commit of one array is fenced, and so loses all of them.
         cause = self._term.stall or quorum.unstorable(index, staying)
@@ -341,18 +344,20 @@ class _Future:
         self, states: list[ArrayState], owners: list[str], lost: set[DeviceId]
     ) -> list[Outcome] | Cause:
         index, term = self._index, self._term
-        group = index.groups.get(states[0].uuid)
-        if group and group.mode is model.Mode.SUSPENDED:
+        failover = index.failovers.get(states[0].uuid)
+        if failover and failover.mode is model.Mode.SUSPENDED:
             return Cause(Obstacle.SUSPENDED)
-        if not group or group.mode is not model.Mode.AUTOMATIC:
+        if not failover or failover.mode is not model.Mode.AUTOMATIC:
             by_hand = obstacle_by_hand(index, states[0], term.side)
             return Cause(Obstacle.NO_FAILOVER, tuple(owners), by_hand=by_hand)
         if term.stall:
             return term.stall
         fence = self._fences.of(owners[0])
         failed = fence.failed.intersection(m.device for state in states for m in state.members)
-        group = replace(group, cause=model.Cause.HOST_LOST, former_owner=owners[0], failed_move="")
-        takeover = Succession(index, group, term.side, failed).among(term.side.nodes)
+        failover = replace(
+            failover, cause=model.Cause.HOST_LOST, former_owner=owners[0], failed_move=""
+        )
+        takeover = Succession(index, failover, term.side, failed).among(term.side.nodes)
         if isinstance(takeover, Cause):
             return takeover
         if fence.fenced_ms is None:
@@ -362,7 +367,7 @@ class _Future:
             takeover = replace(takeover, costs=(*filter(None, costs), *takeover.costs))
         start_ms = released_ms(index.situation.timing, term.elected_ms, fence.fenced_ms)
         outcomes = [_moved(state, takeover, start_ms) for state in states]
-        return _as_recorded(index.situation, group, owners[0], outcomes)
+        return _as_recorded(index.situation, failover, owners[0], outcomes)
 
 
 def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, Cause]:
@@ -374,12 +379,12 @@ def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, Cause]:
     in flight. The result is empty if arrays end with their daemon, as with the embedded driver.
     """
     cluster, stranded = index.situation.cluster, {}
-    for array, group in index.groups.items() if index.defective else ():
+    for array, failover in index.failovers.items() if index.defective else ():
         state = index.in_use[array]
         owner = index.name_of(state.running[0])
         lacking = {x: copies.lack(index, x, state, side.lost) for x in side.nodes}
-        able = (x for x in side.nodes if not lacking[x] and is_candidate(cluster, group, x))
-        if (cause := lacking.get(owner)) and group.mode is model.Mode.AUTOMATIC and any(able):
+        able = (x for x in side.nodes if not lacking[x] and is_candidate(cluster, failover, x))
+        if (cause := lacking.get(owner)) and failover.mode is model.Mode.AUTOMATIC and any(able):
             stranded[owner] = cause
     return stranded if index.situation.arrays_outlive_daemon else {}
 

@@ -38,11 +38,11 @@ class Index:
             for uuid, state in situation.arrays.items()
             if state.running and not (state.sync_only or state.released)
         }
-        self.groups = {
-            array: group
-            for group in cluster.failovers
-            if all(one in self.in_use for one in group.arrays)
-            for array in group.arrays
+        self.failovers = {
+            array: failover
+            for failover in cluster.failovers
+            if all(one in self.in_use for one in failover.arrays)
+            for array in failover.arrays
         }
         self._defects: dict[str, dict[DeviceId, list[MemberDefect]]] = {x: {} for x in self.alive}
         for name, facts in self.facts.items():

@@ -7,7 +7,7 @@ from collections.abc import Set
 from dataclasses import replace
 
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.failover import Group, Mode
+from mdcluster.core.model.failover import Failover, Mode
 from mdcluster.core.rules.forecast.facts import NodeFacts, Situation
 from mdcluster.core.rules.forecast.forecast import forecast
 from mdcluster.core.rules.forecast.outcomes import Forecast, Obstacle, Outcome, Shortfall
@@ -17,8 +17,8 @@ def flawless(situation: Situation) -> Situation:
     """Return the situation without defects, drains and suspensions."""
     situation = _repaired(situation, {*situation.alive, *situation.facts})
     cluster = _without_maintenance(situation.cluster)
-    groups = tuple(_with_all_candidates(cluster, group) for group in cluster.failovers)
-    return replace(situation, cluster=replace(cluster, failovers=groups))
+    failovers = tuple(_with_all_candidates(cluster, failover) for failover in cluster.failovers)
+    return replace(situation, cluster=replace(cluster, failovers=failovers))
 
 
 def _repaired(situation: Situation, nodes: Set[str]) -> Situation:
@@ -36,12 +36,14 @@ def _repaired(situation: Situation, nodes: Set[str]) -> Situation:
             fencing=tuple(methods.values()), has_cable=old.has_cable, on_cable=old.on_cable
         )
     cluster = situation.cluster
-    groups = tuple(
-        replace(group, failed_starts=tuple(x for x in group.failed_starts if x.node not in nodes))
-        for group in cluster.failovers
+    failovers = tuple(
+        replace(
+            failover, failed_starts=tuple(x for x in failover.failed_starts if x.node not in nodes)
+        )
+        for failover in cluster.failovers
     )
     fences = tuple(one for one in cluster.failed_fences if one.node not in nodes)
-    cluster = replace(cluster, failovers=groups, failed_fences=fences)
+    cluster = replace(cluster, failovers=failovers, failed_fences=fences)
     return replace(situation, cluster=cluster, facts=facts)
 
 
@@ -97,15 +99,15 @@ def shortfalls(situation: Situation, actual: Forecast) -> list[Shortfall]:
 
 
 def _without_maintenance(cluster: ClusterState) -> ClusterState:
-    groups = tuple(
-        replace(group, mode=Mode.AUTOMATIC) if group.mode is Mode.SUSPENDED else group
-        for group in cluster.failovers
+    failovers = tuple(
+        replace(failover, mode=Mode.AUTOMATIC) if failover.mode is Mode.SUSPENDED else failover
+        for failover in cluster.failovers
     )
-    return replace(cluster, drained=(), failovers=groups)
+    return replace(cluster, drained=(), failovers=failovers)
 
 
-def _with_all_candidates(cluster: ClusterState, group: Group) -> Group:
+def _with_all_candidates(cluster: ClusterState, failover: Failover) -> Failover:
     """Make every voter a candidate of the failover if a listed one was renamed or removed."""
-    if all(map(cluster.voter_named, group.config.nodes)):
-        return group
-    return replace(group, config=replace(group.config, nodes=()))
+    if all(map(cluster.voter_named, failover.config.nodes)):
+        return failover
+    return replace(failover, config=replace(failover.config, nodes=()))

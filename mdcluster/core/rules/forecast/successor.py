@@ -31,10 +31,12 @@ class Succession:
     """Predicts which node the writer would choose for a failover that has lost its owner.
     `failed` has the members that have failed by then, so a start does not wait for them."""
 
-    def __init__(self, index: Index, group: model.Group, side: Side, failed: Set[DeviceId]) -> None:
+    def __init__(
+        self, index: Index, failover: model.Failover, side: Side, failed: Set[DeviceId]
+    ) -> None:
         self._index = index
-        self._group = replace(group, ownership=None)
-        self._states = [index.situation.arrays[array] for array in group.arrays]
+        self._failover = replace(failover, ownership=None)
+        self._states = [index.situation.arrays[array] for array in failover.arrays]
         self._side = side
         self._failed = {*failed, *side.given_up}
         self._wait_ms = 0
@@ -42,12 +44,12 @@ class Succession:
 
     def among(self, nodes: Set[str]) -> Takeover | Cause:
         index, situation = self._index, self._index.situation
-        eligible = policy.eligible_nodes(situation.cluster, self._group, sorted(nodes))
+        eligible = policy.eligible_nodes(situation.cluster, self._failover, sorted(nodes))
         ready = [name for name in eligible if not index.facts[name].agent_problem]
         refusals: dict[str, Cause] = {}
-        while not policy.gives_up(self._group, situation.cluster.level):
+        while not policy.gives_up(self._failover, situation.cluster.level):
             left = [name for name in ready if name not in refusals]
-            if all(unfitness(index, self._group, name) for name in left):
+            if all(unfitness(index, self._failover, name) for name in left):
                 break
             node = self._best(left)
             if refusal := self._activate(node):
@@ -57,24 +59,24 @@ class Succession:
                 refusals[node] = Cause(Obstacle.UNFIT, (node,), (), why)
                 self._wait_ms += situation.timing.apply_deadline_ms
                 continue
-            awaits_agent = ready != eligible and policy.awaits_agents(self._group)
+            awaits_agent = ready != eligible and policy.awaits_agents(self._failover)
             absent_ms = situation.timing.evict_ms if awaits_agent else 0
-            self._wait_ms += max(policy.pause_ms(self._group, situation.timing), absent_ms)
-            if not (unfit := unfitness(index, self._group, node)):
+            self._wait_ms += max(policy.pause_ms(self._failover, situation.timing), absent_ms)
+            if not (unfit := unfitness(index, self._failover, node)):
                 return Takeover(node, self._wait_ms, frozenset(self._failed), tuple(self._costs))
-            failed = policy.with_failure(self._group, node, unfit.detail)
+            failed = policy.with_failure(self._failover, node, unfit.detail)
             cause = model.Cause.SERVICE_FAILED
-            self._group = replace(failed, cause=cause, former_owner=node, target="")
-        causes = (refusals.get(x) or unfitness(index, self._group, x) for x in eligible)
+            self._failover = replace(failed, cause=cause, former_owner=node, target="")
+        causes = (refusals.get(x) or unfitness(index, self._failover, x) for x in eligible)
         return next(filter(None, causes), None) or self._why_no_candidate(nodes)
 
     def _best(self, names: list[str]) -> str:
-        index, key = self._index, self._group.key
+        index, key = self._index, self._failover.key
         unfit = [x for x in names if any(one.group == key for one in index.facts[x].unfit)]
-        doubted = [name for name in names if has_doubts(self._group, name, index.reported(name))]
+        doubted = [name for name in names if has_doubts(self._failover, name, index.reported(name))]
         nodes = {name: Incarnation(index.ids[name], "") for name in names}
         states = [copies.with_failed(state, self._failed) for state in self._states]
-        return rules.best_node(self._group, nodes, states, index.sites, unfit, doubted)
+        return rules.best_node(self._failover, nodes, states, index.sites, unfit, doubted)
 
     def _activate(self, node: str) -> Cause | None:
         """Simulate the start of each array on the node, and return the first refusal, if any.
@@ -94,7 +96,7 @@ class Succession:
 
     def _why_no_candidate(self, nodes: Set[str]) -> Cause:
         index, cluster = self._index, self._index.situation.cluster
-        listed = self._group.config.nodes or tuple(index.ids)
+        listed = self._failover.config.nodes or tuple(index.ids)
         if drained := tuple(x for x in listed if x in cluster.drained and x in nodes):
             return Cause(Obstacle.DRAINED, drained)
         if unknown := tuple(x for x in listed if cluster.voter_named(x) is None):
@@ -102,9 +104,9 @@ class Succession:
         return Cause(Obstacle.NO_CANDIDATE, tuple(x for x in listed if x not in index.alive))
 
 
-def unfitness(index: Index, group: model.Group, node: str) -> Cause | None:
+def unfitness(index: Index, failover: model.Failover, node: str) -> Cause | None:
     """Return a defect, apart from its access to the members, that keeps the node from serving the
-    group, or None.
+    failover, or None.
 
     The defect can be in its journal, its failover agent, its driver or the services, or be an
     earlier failed start. Whether the node is drained, or is a candidate, is not checked.
@@ -113,10 +115,10 @@ def unfitness(index: Index, group: model.Group, node: str) -> Cause | None:
     if cause := unstorable(index, [node]):
         return cause
     details = [one for one in (facts.agent_problem, facts.driver_problem) if one]
-    details += [one.detail for one in (*facts.failing, *facts.unfit) if one.group == group.key]
+    details += [one.detail for one in (*facts.failing, *facts.unfit) if one.group == failover.key]
     if details:
         return Cause(Obstacle.UNFIT, (node,), (), details[0])
-    seen = (one.detail for one in group.failed_starts if one.node == node)
+    seen = (one.detail for one in failover.failed_starts if one.node == node)
     return next((Cause(Obstacle.UNFIT, (node,), (), why, was_seen=True) for why in seen), None)
 
 

@@ -140,7 +140,7 @@ class ProposalEvaluator:
         return Refused(why) if why else after
 
     def _failover_refusal(self, proposal: Proposal) -> Reason | None:
-        """Apply the rules of both the committed groups and any that are being committed."""
+        """Apply the rules of both the committed failovers and any that are being committed."""
         about = self._pipelines().get(getattr(proposal.change, "array", ""))
         state = committed_state(about) if about else None
         if isinstance(proposal, FailoverProposal) or not isinstance(state, ArrayState):
@@ -168,10 +168,10 @@ class ProposalEvaluator:
     def _joining_refusal(self, cluster: ClusterState, change: _Setting) -> Reason | None:
         """Keep an array out of a running failover while the owner may be about to lose it."""
         arrays = change.config.services.arrays if isinstance(change, SetFailover) else ()
-        group = lifecycle.group_of(cluster, arrays[0]) if arrays else None
-        if not (group and group.ownership):
+        failover = lifecycle.failover_of(cluster, arrays[0]) if arrays else None
+        if not (failover and failover.ownership):
             return None
-        for pipeline in map(self._pipelines().get, sorted({*arrays} - {*group.arrays})):
+        for pipeline in map(self._pipelines().get, sorted({*arrays} - {*failover.arrays})):
             if pipeline and is_starting_or_stopping(pipeline):
                 cause = "an array cannot join a failover while it is being started or stopped"
                 return Reason(Code.BUSY, cause, "try again")

@@ -1,9 +1,9 @@
-"""The writer's part of failover: the choice of each group's owner, and of when the group moves.
+"""The writer's part of failover: the choice of each owner, and of the time to move.
 
-The source calls a failover a *group*. Start with `reconciler.py`, which reads the nodes' reports
-and proposes each group's next step. It has three helpers:
+Start with `reconciler.py`, which reads the nodes' reports and proposes each failover's next step.
+It has three helpers:
 
-* `placement.py` activates a group's arrays on one node, and deactivates them.
+* `placement.py` activates a failover's arrays on one node, and deactivates them.
 * `storage_watch.py` probes which nodes reach a full copy of the data.
 * `failed_starts.py` decides whether a failed start counts against its node.
 

@@ -1,17 +1,17 @@
 """The writer's decision whether a start has failed through the fault of its node.
 
-`Group.failed_starts` lasts, so a failure is left out if something else explains it:
+`Failover.failed_starts` lasts, so a failure is left out if something else explains it:
 
 * The host is shutting down, has lost its agent or its connection, or is fenced.
 * The host reaches no full copy. Other reports show that outage, and end with it.
-* An activation is refused during a takeover, or on the node that finally gets the group too.
+* An activation is refused during a takeover, or on the node that finally gets the failover too.
 """
 
 from collections.abc import Mapping
 from typing import Final
 
 from mdcluster.core.env import Env
-from mdcluster.core.model.failover import Cause, Group, Stage
+from mdcluster.core.model.failover import Cause, Failover, Stage
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.rules.failover import remembered
 from mdcluster.core.writer.failover.placement import Placement
@@ -26,9 +26,9 @@ _OUTAGES: Final = (Cause.HOST_LOST, Cause.STORAGE_LOST, Cause.SHUTDOWN)
 
 
 class FailedStarts:
-    """Keeps `Group.failed_starts` up to date during one writer's term.
+    """Keeps `Failover.failed_starts` up to date during one writer's term.
 
-    Each `ready` argument has the hosts that could take a group now, by name.
+    Each `ready` argument has the hosts that could take a failover now, by name.
     """
 
     def __init__(self, env: Env) -> None:
@@ -36,58 +36,65 @@ class FailedStarts:
         self._surveys: dict[ArrayId, Survey] = {}  # of the moves that have not ended yet
         self._came_up_ms: dict[ArrayId, int] = {}
 
-    def on_move(self, group: Group, survey: Survey) -> None:
-        self._surveys[group.key] = survey
+    def on_move(self, failover: Failover, survey: Survey) -> None:
+        self._surveys[failover.key] = survey
 
     def forget(self, key: ArrayId) -> None:
         self._surveys.pop(key, None)
         self._came_up_ms.pop(key, None)
 
     def after_placement(
-        self, group: Group, owner: str, placement: Placement, ready: Mapping[str, Incarnation]
-    ) -> Group:
-        """Return the group with a failed start for each node that could not activate the arrays in
-        a planned move, although it reached a full copy. `owner` is the node that got the group.
+        self, failover: Failover, owner: str, placement: Placement, ready: Mapping[str, Incarnation]
+    ) -> Failover:
+        """Return the failover with a failed start for each node that could not activate the arrays
+        in a planned move, although it reached a full copy. `owner` is the node that got the
+        failover.
 
         Nothing is recorded after an outage, or if `owner` too has failed to activate the arrays.
         """
-        survey = self._surveys.get(group.key)
-        if not (survey and group.origin) or group.cause in _OUTAGES or owner in placement.refused:
-            return group
+        survey = self._surveys.get(failover.key)
+        if (
+            not (survey and failover.origin)
+            or failover.cause in _OUTAGES
+            or owner in placement.refused
+        ):
+            return failover
         for name, why in placement.refusals.items():
             if ready.get(name) in survey.nodes_with_copy:
-                group = remembered.with_failed_start(group, name, why)
-        return group
+                failover = remembered.with_failed_start(failover, name, why)
+        return failover
 
-    def after_success(self, group: Group, owner: str) -> Group:
-        self._surveys.pop(group.key, None)
-        self._came_up_ms[group.key] = self._env.now_ms
-        return remembered.without_failed_start(group, owner)
+    def after_success(self, failover: Failover, owner: str) -> Failover:
+        self._surveys.pop(failover.key, None)
+        self._came_up_ms[failover.key] = self._env.now_ms
+        return remembered.without_failed_start(failover, owner)
 
     def after_failure(
         self,
-        group: Group,
+        failover: Failover,
         detail: str,
         storage: StorageWatch | None,
         ready: Mapping[str, Incarnation],
-    ) -> Group:
-        """Return the group, whose services have failed for the reason `detail`, with a failed start
-        recorded for its owner.
+    ) -> Failover:
+        """Return the failover, whose services have failed for the reason `detail`, with a failed
+        start recorded for its owner.
 
-        The group is unchanged if the services had already been up for more than a short while, or
-        if the owner is not ready or has lost its storage.
+        The failover is unchanged if the services had already been up for more than a short while,
+        or if the owner is not ready or has lost its storage.
         """
-        assert group.ownership is not None
-        owner = self._env.name_of(group.ownership.owner.node)
-        is_excused = ready.get(owner) != group.ownership.owner or (storage and storage.is_cut_off)
-        is_start = group.ownership.stage is Stage.STARTING or self._is_on_probation(group)
+        assert failover.ownership is not None
+        owner = self._env.name_of(failover.ownership.owner.node)
+        is_excused = ready.get(owner) != failover.ownership.owner or (
+            storage and storage.is_cut_off
+        )
+        is_start = failover.ownership.stage is Stage.STARTING or self._is_on_probation(failover)
         if is_excused or not is_start:
-            return group
-        return remembered.with_failed_start(group, owner, detail)
+            return failover
+        return remembered.with_failed_start(failover, owner, detail)
 
-    def _is_on_probation(self, group: Group) -> bool:
+    def _is_on_probation(self, failover: Failover) -> bool:
         since_ms, limit_ms = (
-            self._came_up_ms.get(group.key),
+            self._came_up_ms.get(failover.key),
             _PROBATION * self._env.timing.retry_max_ms,
         )
         return since_ms is not None and self._env.now_ms - since_ms < limit_ms

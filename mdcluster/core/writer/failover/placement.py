@@ -1,4 +1,4 @@
-"""The activation of a group's arrays on one node, and their deactivation.
+"""The activation of a failover's arrays on one node, and their deactivation.
 
 A node that cannot activate them is passed over for a while. The others are tried first, so a slow
 refusal never starves a node that would succeed.
@@ -14,7 +14,7 @@ from mdcluster.core.backoff import doubled
 from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import StartArray, StopArray
-from mdcluster.core.model.failover import Cause, Group
+from mdcluster.core.model.failover import Cause, Failover
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.rules.failover.lifecycle import best_node, is_readonly, join_epoch_of
@@ -26,9 +26,9 @@ _RETRY_MAX_MS: Final = 8000
 
 
 def wake_in(env: Env, delay_ms: int) -> None:
-    """Have the groups reconciled within `delay_ms`. An earlier timer stays as it is.
+    """Have the failovers reconciled within `delay_ms`. An earlier timer stays as it is.
 
-    The next heartbeat would be too late, because the groups' clients are waiting.
+    The next heartbeat would be too late, because the failovers' clients are waiting.
     """
     due_ms = env.timers.at_ms((TIMER,))
     if due_ms is None or env.now_ms + delay_ms < due_ms:
@@ -36,7 +36,7 @@ def wake_in(env: Env, delay_ms: int) -> None:
 
 
 class Placement:
-    """Activates one group's arrays on a node, or deactivates them, one proposal at a time."""
+    """Activates one failover's arrays on a node, or deactivates them, one proposal at a time."""
 
     def __init__(self, env: Env, commits: Commits, id_prefix: str) -> None:
         self._env = env
@@ -65,7 +65,7 @@ class Placement:
 
     def place(
         self,
-        group: Group,
+        failover: Failover,
         nodes: Mapping[str, Incarnation],
         states: list[ArrayState],
         unfit: Collection[str],
@@ -77,7 +77,7 @@ class Placement:
         `doubted` only lower a node's rank, as in `best_node`.
         """
         if self._node not in nodes:
-            self._node = self._choose(group, nodes, states, unfit, doubted)
+            self._node = self._choose(failover, nodes, states, unfit, doubted)
             self._activated = set()
         if not self._node:
             return None
@@ -92,7 +92,7 @@ class Placement:
         elif self.release(missing[:1]):
             array = missing[0].uuid
             start = StartArray(array, node=node.node, exclusive=True, run_after_wait=True)
-            self._propose(replace(start, readonly=is_readonly(group, array)))
+            self._propose(replace(start, readonly=is_readonly(failover, array)))
         return None
 
     def share(self, node: Incarnation, states: list[ArrayState]) -> tuple[int, ...]:
@@ -126,22 +126,22 @@ class Placement:
 
     def _choose(
         self,
-        group: Group,
+        failover: Failover,
         nodes: Mapping[str, Incarnation],
         states: list[ArrayState],
         unfit: Collection[str],
         doubted: Collection[str],
     ) -> str:
-        suspect = group.former_owner if group.cause is Cause.STORAGE_LOST else ""
+        suspect = failover.former_owner if failover.cause is Cause.STORAGE_LOST else ""
         counts = {
             name: self._refusal_counts[name]
             for name in nodes
             if self._env.now_ms >= self._retry_ms.get(name, 0)
         }
-        if suspect in counts and suspect != group.target:
+        if suspect in counts and suspect != failover.target:
             counts[suspect] += 1  # Losing the storage counts as one refusal.
         least = {name: nodes[name] for name in counts if counts[name] == min(counts.values())}
-        return best_node(group, least, states, self._env.sites, unfit, doubted) if least else ""
+        return best_node(failover, least, states, self._env.sites, unfit, doubted) if least else ""
 
     def _propose(self, change: StartArray | StopArray) -> None:
         if self._env.now_ms < self._resume_ms:

@@ -1,4 +1,4 @@
-"""The writer's decisions for failover groups: where each runs, and when it moves.
+"""The writer's decisions for failovers: where each runs, and when it moves.
 
     no owner -> arrays activated -> STARTING -> RUNNING -> STOPPING -> RELEASING -> no owner
 
@@ -6,11 +6,11 @@
 * The arrays are deactivated only after the owner has reported its services down, or has lost an
   array. It loses one only by fencing, or with its services down (`local/services.py`).
 * A fenced host may still be running, so the writer also waits until its service lease has ended.
-* Only a command or a fault moves a running group. A better node never does.
-* If an array cannot be deactivated, the group goes back to that node, and runs in a new epoch.
+* Only a command or a fault moves a running failover. A better node never does.
+* If an array cannot be deactivated, the failover goes back to that node, and runs in a new epoch.
 * A change of running services replaces the whole list in one commit, so a takeover runs either the
   old list or the new one. The old list stays reserved until the owner has reported on the change,
-  or is down, so no other group can take a dropped array or address too early.
+  or is down, so no other failover can take a dropped array or address too early.
 * A planned move of guests is a live migration (`failover/migration.py`), in which a second node
   holds the arrays. The rules above apply to each of the two.
 """
@@ -28,7 +28,7 @@ from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import (
     Cause,
-    Group,
+    Failover,
     Migration,
     Mode,
     Ownership,
@@ -44,7 +44,7 @@ from mdcluster.core.rules.failover import guests
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
-from mdcluster.core.rules.failover.fitness import Condition, doubtful_groups, has_doubts
+from mdcluster.core.rules.failover.fitness import Condition, doubtful_failovers, has_doubts
 from mdcluster.core.rules.failover.migration import Fate, Holder
 from mdcluster.core.writer.commit.commits import Commits
 from mdcluster.core.writer.commit.evaluation import committed_state
@@ -55,7 +55,7 @@ from mdcluster.core.writer.failover.placement import Placement, wake_in
 from mdcluster.core.writer.failover.storage_watch import StorageWatch, Survey
 
 FAILURES_EXPIRE_MS: Final = 300_000
-"""A group that has run for this long has its failures forgotten."""
+"""A failover that has run for this long has its failures forgotten."""
 PLACEMENT_PATIENCE_MS: Final = 120_000
 """A placement delays a transfer of the writer role for at most this long."""
 
@@ -69,8 +69,9 @@ class _PlannedMove:
 
 @dataclass(slots=True)
 class _Progress:
-    """The writer's notes on a group's present step, such as when it began and which activations
-    were tried. They are discarded when the group's ownership, mode, target or migration changes."""
+    """The writer's notes on a failover's present step, such as when it began and which activations
+    were tried. They are discarded when the failover's ownership, mode, target or migration
+    changes."""
 
     key: tuple[Ownership | None, Mode, str, Migration | None]
     since_ms: int
@@ -83,7 +84,7 @@ class _Progress:
 
 
 class FailoverReconciler:
-    """Proposes the next step of each failover group, on the writer."""
+    """Proposes the next step of each failover, on the writer."""
 
     def __init__(
         self,
@@ -119,35 +120,37 @@ class FailoverReconciler:
         if self._is_reconciling or not (self._cluster.failovers or self._progress):
             return
         self._is_reconciling = True
-        groups = {group.key: group for group in self._cluster.failovers}
-        for removed in self._progress.keys() - groups.keys():
+        failovers = {failover.key: failover for failover in self._cluster.failovers}
+        for removed in self._progress.keys() - failovers.keys():
             del self._progress[removed]
             self._starts.forget(removed)
         pending = (one.change for one in pending_proposals(self._commits.pipelines[CLUSTER_KEY]))
         advancing = {one.before.key for one in pending if isinstance(one, AdvanceFailover)}
-        for group in groups.values():
-            is_due = key in (CLUSTER_KEY, *group.arrays) and group.key not in advancing
-            after = policy.at_level(self._next(group), self._cluster.level) if is_due else group
-            if after != group:
-                self._commits.propose_internal(AdvanceFailover(group, after))
-            elif key in group.arrays and not group.ownership:
+        for failover in failovers.values():
+            is_due = key in (CLUSTER_KEY, *failover.arrays) and failover.key not in advancing
+            after = (
+                policy.at_level(self._next(failover), self._cluster.level) if is_due else failover
+            )
+            if after != failover:
+                self._commits.propose_internal(AdvanceFailover(failover, after))
+            elif key in failover.arrays and not failover.ownership:
                 wake_in(self._env, self._env.timing.retry_min_ms)  # That commit is still pending.
         self._is_reconciling = False
 
     @property
     def is_placing(self) -> bool:
-        """Whether any group is about to get an owner.
+        """Whether any failover is about to get an owner.
 
         The writer keeps its role meanwhile, because a new writer would begin the wait for missing
         members again.
         """
         return any(map(self._is_being_placed, self._cluster.failovers))
 
-    def _is_being_placed(self, group: Group) -> bool:
-        if group.mode is not Mode.AUTOMATIC or group.ownership:
+    def _is_being_placed(self, failover: Failover) -> bool:
+        if failover.mode is not Mode.AUTOMATIC or failover.ownership:
             return False
-        trying_ms = self._age_ms(group) - policy.pause_ms(group, self._env.timing)
-        untried = self._ready_nodes(group).keys() - self._progress_of(group).placement.refused
+        trying_ms = self._age_ms(failover) - policy.pause_ms(failover, self._env.timing)
+        untried = self._ready_nodes(failover).keys() - self._progress_of(failover).placement.refused
         return 0 <= trying_ms < PLACEMENT_PATIENCE_MS and bool(untried)
 
     @property
@@ -161,29 +164,29 @@ class FailoverReconciler:
         state = committed_state(pipeline) if pipeline else None
         return state if isinstance(state, ArrayState) else None
 
-    def _states(self, group: Group) -> list[ArrayState]:
-        return [state for array in group.arrays if (state := self._state(array))]
+    def _states(self, failover: Failover) -> list[ArrayState]:
+        return [state for array in failover.arrays if (state := self._state(array))]
 
     def _report_of(self, node: Incarnation) -> ServiceReport | None:
         sender, report = self._reports.get(node.node, (None, None))
         return report if sender == node else None
 
-    def _progress_of(self, group: Group) -> _Progress:
-        key = group.ownership, group.mode, group.target, group.migration
-        if group.key not in self._progress or self._progress[group.key].key != key:
+    def _progress_of(self, failover: Failover) -> _Progress:
+        key = failover.ownership, failover.mode, failover.target, failover.migration
+        if failover.key not in self._progress or self._progress[failover.key].key != key:
             now_ms = self._env.now_ms
-            progress = self._progress[group.key] = _Progress(key, now_ms, self._new_placement())
-            if group.migration:
+            progress = self._progress[failover.key] = _Progress(key, now_ms, self._new_placement())
+            if failover.migration:
                 progress.peer = _Progress(key, now_ms, self._new_placement())
-        return self._progress[group.key]
+        return self._progress[failover.key]
 
     def _new_placement(self) -> Placement:
         self._placement_count += 1
         prefix = f"{self._env.me.boot_id}/{self._stable_state.term}/f{self._placement_count}"
         return Placement(self._env, self._commits, prefix)
 
-    def _age_ms(self, group: Group) -> int:
-        return self._env.now_ms - self._progress_of(group).since_ms
+    def _age_ms(self, failover: Failover) -> int:
+        return self._env.now_ms - self._progress_of(failover).since_ms
 
     def _ready_hosts(self) -> dict[str, Incarnation]:
         return {
@@ -192,17 +195,17 @@ class FailoverReconciler:
             if (report := self._report_of(node)) and report.readiness is Readiness.READY
         }
 
-    def _ready_nodes(self, group: Group) -> dict[str, Incarnation]:
+    def _ready_nodes(self, failover: Failover) -> dict[str, Incarnation]:
         hosts = self._ready_hosts()
-        return {x: hosts[x] for x in hosts if rules.is_candidate(self._cluster, group, x)}
+        return {x: hosts[x] for x in hosts if rules.is_candidate(self._cluster, failover, x)}
 
-    def _unfit(self, group: Group) -> dict[str, str]:
-        """Return the ready candidates that could not serve the group, each with its reason."""
+    def _unfit(self, failover: Failover) -> dict[str, str]:
+        """Return the ready candidates that could not serve the failover, each with its reason."""
         return {
             name: f"{name} could not serve it: {one.detail}"
-            for name, node in self._ready_nodes(group).items()
+            for name, node in self._ready_nodes(failover).items()
             for one in self._reports[node.node][1].unfit
-            if one.group == group.key
+            if one.group == failover.key
         }
 
     def condition_of(self, node: Incarnation) -> Condition:
@@ -211,79 +214,88 @@ class FailoverReconciler:
         if (report := self._report_of(node)) is None:
             return Condition()
         name, unfit = self._env.name_of(node.node), [one.group for one in report.unfit]
-        doubtful = doubtful_groups(self._cluster, name, Checks(failing=report.failing), unfit)
+        doubtful = doubtful_failovers(self._cluster, name, Checks(failing=report.failing), unfit)
         return Condition(report.readiness is Readiness.READY, doubtful)
 
-    def _doubted(self, group: Group) -> list[str]:
+    def _doubted(self, failover: Failover) -> list[str]:
         hosts = self._ready_hosts().items()
-        return [name for name, node in hosts if has_doubts(group, name, self.condition_of(node))]
+        return [name for name, node in hosts if has_doubts(failover, name, self.condition_of(node))]
 
-    def _awaits_nodes(self, group: Group) -> bool:
+    def _awaits_nodes(self, failover: Failover) -> bool:
         """Return whether to give the connected candidates a moment more to report as ready."""
         names = map(self._env.name_of, (self._env.me.node, *self._detector.up))
-        wanted = {name for name in names if rules.is_candidate(self._cluster, group, name)}
-        if group.cause in (Cause.SHUTDOWN, Cause.HOST_LOST) and group.target != group.former_owner:
-            wanted.discard(group.former_owner)
-        if not policy.awaits_agents(group):
+        wanted = {name for name in names if rules.is_candidate(self._cluster, failover, name)}
+        if (
+            failover.cause in (Cause.SHUTDOWN, Cause.HOST_LOST)
+            and failover.target != failover.former_owner
+        ):
+            wanted.discard(failover.former_owner)
+        if not policy.awaits_agents(failover):
             wanted -= {self._env.name_of(sender.node) for sender, _ in self._reports.values()}
-        is_early = self._age_ms(group) < self._env.timing.evict_ms
-        return is_early and not wanted <= self._ready_nodes(group).keys()
+        is_early = self._age_ms(failover) < self._env.timing.evict_ms
+        return is_early and not wanted <= self._ready_nodes(failover).keys()
 
-    def _is_settled(self, group: Group) -> bool:
-        pipelines = (self._commits.pipelines[one.uuid] for one in self._states(group))
+    def _is_settled(self, failover: Failover) -> bool:
+        pipelines = (self._commits.pipelines[one.uuid] for one in self._states(failover))
         return not any(map(is_starting_or_stopping, pipelines))
 
-    def _next(self, group: Group) -> Group:
-        """Return the group after its next step, and propose any activation or deactivation of its
-        arrays that the step needs."""
-        ownership, progress = group.ownership, self._progress_of(group)
+    def _next(self, failover: Failover) -> Failover:
+        """Return the failover after its next step, and propose any activation or deactivation of
+        its arrays that the step needs."""
+        ownership, progress = failover.ownership, self._progress_of(failover)
         if ownership is None:
-            return self._place(group) if group.mode is Mode.AUTOMATIC else policy.left_alone(group)
-        if group.migration:
-            return self._migrate(group, group.migration, progress)
+            return (
+                self._place(failover)
+                if failover.mode is Mode.AUTOMATIC
+                else policy.left_alone(failover)
+            )
+        if failover.migration:
+            return self._migrate(failover, failover.migration, progress)
         if ownership.stage is Stage.RELEASING:
-            return self._release(group, ownership.owner)
-        has_arrays = rules.has_all_arrays(ownership, map(self._state, group.arrays))
+            return self._release(failover, ownership.owner)
+        has_arrays = rules.has_all_arrays(ownership, map(self._state, failover.arrays))
         if has_arrays:
-            group = policy.with_readonly(group, self._states(group))
+            failover = policy.with_readonly(failover, self._states(failover))
         report = self._report_of(ownership.owner)
-        status = _status_in(report, group.key, ownership.epoch)
-        if status and guests.is_current(group, status):
-            group = guests.with_reported_guests(group, status)
+        status = _status_in(report, failover.key, ownership.epoch)
+        if status and guests.is_current(failover, status):
+            failover = guests.with_reported_guests(failover, status)
         if report and status and status.state is ServiceState.DOWN:
-            return self._after_stop(group, ownership.owner, report.readiness)
+            return self._after_stop(failover, ownership.owner, report.readiness)
         if has_arrays:
-            return self._judge(group, ownership, status)
-        if leftover := self._leftover(group, ownership):
-            return policy.with_status(self._leave(group, Stage.STOPPING, Cause.HOST_LOST), leftover)
+            return self._judge(failover, ownership, status)
+        if leftover := self._leftover(failover, ownership):
+            return policy.with_status(
+                self._leave(failover, Stage.STOPPING, Cause.HOST_LOST), leftover
+            )
         if self._has_lease_ended(progress, ownership.owner):
-            return self._leave(group, Stage.RELEASING, Cause.HOST_LOST)
-        return group
+            return self._leave(failover, Stage.RELEASING, Cause.HOST_LOST)
+        return failover
 
-    def _migrate(self, group: Group, migration: Migration, progress: _Progress) -> Group:
+    def _migrate(self, failover: Failover, migration: Migration, progress: _Progress) -> Failover:
         assert progress.peer is not None
-        owner = self._holder(group, progress)
+        owner = self._holder(failover, progress)
         if migration.holding:
-            peer = self._holder(migrations.peer_view(group), progress.peer)
+            peer = self._holder(migrations.peer_view(failover), progress.peer)
         elif migration.phase is Phase.ENDING:
-            peer = self._releasing(group, migration.peer, progress.peer)
+            peer = self._releasing(failover, migration.peer, progress.peer)
         elif self._detector.is_fenced_or_preempted(migration.peer):
             peer = Holder(Fate.ENDED)
-        elif owner.fate is Fate.SOUND and migrations.may_activate(group, owner.status):
-            placement, is_settled = progress.peer.placement, self._is_settled(group)
-            epochs = placement.share(migration.peer, self._states(group)) if is_settled else ()
+        elif owner.fate is Fate.SOUND and migrations.may_activate(failover, owner.status):
+            placement, is_settled = progress.peer.placement, self._is_settled(failover)
+            epochs = placement.share(migration.peer, self._states(failover)) if is_settled else ()
             peer = Holder(problem=placement.problem, join_epochs=epochs)
         else:
             peer = Holder()
-        is_late = self._age_ms(group) >= migrations.PATIENCE * self._env.timing.retry_max_ms
+        is_late = self._age_ms(failover) >= migrations.PATIENCE * self._env.timing.retry_max_ms
         facts = migrations.Facts(self._cluster, self._env.name_of, owner, peer, is_late)
-        return migrations.next_step(group, facts)
+        return migrations.next_step(failover, facts)
 
-    def _holder(self, view: Group, progress: _Progress) -> Holder:
+    def _holder(self, view: Failover, progress: _Progress) -> Holder:
         """Return what the writer knows of one of the two nodes that hold the arrays in a live
         migration: whether it still has the arrays and its storage, and the status of its services.
 
-        `view` is the group with that node as its owner, and `progress` has the writer's notes on
+        `view` is the failover with that node as its owner, and `progress` has the writer's notes on
         it.
         """
         ownership = view.ownership
@@ -301,12 +313,14 @@ class FailoverReconciler:
             return Holder(Fate.LAPSING, leftover)
         return Holder(Fate.ENDED if self._has_lease_ended(progress, node) else Fate.LAPSING)
 
-    def _releasing(self, group: Group, node: Incarnation, progress: _Progress) -> Holder:
+    def _releasing(self, failover: Failover, node: Incarnation, progress: _Progress) -> Holder:
         placement = progress.placement
-        is_gone = self._is_settled(group) and placement.release(self._states(group), node.node)
+        is_gone = self._is_settled(failover) and placement.release(
+            self._states(failover), node.node
+        )
         return Holder(Fate.GONE if is_gone else Fate.ENDED, problem=placement.problem)
 
-    def _leftover(self, group: Group, ownership: Ownership) -> ServiceStatus | None:
+    def _leftover(self, failover: Failover, ownership: Ownership) -> ServiceStatus | None:
         """Return the status of services that have outlasted the owner's daemon, or None.
 
         This happens with the embedded driver: the daemon's end counts as a fence for its arrays,
@@ -315,24 +329,26 @@ class FailoverReconciler:
         sender, report = self._reports.get(ownership.owner.node, (None, None))
         if sender == ownership.owner or sender not in self._detector.candidates():
             return None
-        status = _status_in(report, group.key, ownership.epoch)
+        status = _status_in(report, failover.key, ownership.epoch)
         return status if status and status.state is not ServiceState.DOWN else None
 
-    def _release(self, group: Group, owner: Incarnation) -> Group:
-        placement, states = self._progress_of(group).placement, self._states(group)
+    def _release(self, failover: Failover, owner: Incarnation) -> Failover:
+        placement, states = self._progress_of(failover).placement, self._states(failover)
         level, timing = self._cluster.level, self._env.timing
-        if self._is_settled(group):
+        if self._is_settled(failover):
             is_refused = placement.problem and owner in self._ready_hosts().values()
-            if is_refused and policy.abandons_release(group, self._age_ms(group), timing, level):
-                return policy.sent_back(group, placement.problem)
+            if is_refused and policy.abandons_release(
+                failover, self._age_ms(failover), timing, level
+            ):
+                return policy.sent_back(failover, placement.problem)
             if placement.release(states):
-                return policy.released(group, level)
-        return replace(group, problem=rules.clipped(placement.problem))
+                return policy.released(failover, level)
+        return replace(failover, problem=rules.clipped(placement.problem))
 
-    def _after_stop(self, group: Group, owner: Incarnation, readiness: Readiness) -> Group:
+    def _after_stop(self, failover: Failover, owner: Incarnation, readiness: Readiness) -> Failover:
         cause = self._cause_of_stop(owner, readiness)
         failure = "it has left an array" if cause is Cause.STORAGE_LOST else ""
-        return self._leave(group, Stage.RELEASING, cause, failure)
+        return self._leave(failover, Stage.RELEASING, cause, failure)
 
     def _cause_of_stop(self, holder: Incarnation, readiness: Readiness) -> Cause:
         if self._detector.is_fenced_or_preempted(holder):
@@ -349,178 +365,194 @@ class FailoverReconciler:
             wake_in(self._env, left_ms)
         return left_ms <= 0
 
-    def _place(self, group: Group) -> Group:
-        for array in group.arrays:
+    def _place(self, failover: Failover) -> Failover:
+        for array in failover.arrays:
             if refusal := rules.unfit_array_refusal(array, self._state(array)):
-                return replace(group, problem=rules.clipped(refusal))
-        if self._age_ms(group) < policy.pause_ms(group, self._env.timing):
-            return group
-        placement, hosts = self._progress_of(group).placement, self._ready_hosts()
-        names = policy.eligible_nodes(self._cluster, group, hosts, placement.refused)
-        nodes, states = {name: hosts[name] for name in names}, self._states(group)
-        is_chosen = group.target in nodes
-        if not self._is_settled(group) or (not is_chosen and self._awaits_nodes(group)):
-            return group
+                return replace(failover, problem=rules.clipped(refusal))
+        if self._age_ms(failover) < policy.pause_ms(failover, self._env.timing):
+            return failover
+        placement, hosts = self._progress_of(failover).placement, self._ready_hosts()
+        names = policy.eligible_nodes(self._cluster, failover, hosts, placement.refused)
+        nodes, states = {name: hosts[name] for name in names}, self._states(failover)
+        is_chosen = failover.target in nodes
+        if not self._is_settled(failover) or (not is_chosen and self._awaits_nodes(failover)):
+            return failover
         if not nodes:
-            return replace(group, problem="every candidate is down, drained, or without its agent")
-        node = placement.place(group, nodes, states, self._unfit(group), self._doubted(group))
+            return replace(
+                failover, problem="every candidate is down, drained, or without its agent"
+            )
+        node = placement.place(
+            failover, nodes, states, self._unfit(failover), self._doubted(failover)
+        )
         if node is None:
-            return replace(group, problem=rules.clipped(placement.problem))
+            return replace(failover, problem=rules.clipped(placement.problem))
         epochs = tuple(rules.join_epoch_of(state, node) for state in states)
-        ownership = Ownership(node, epochs, Stage.STARTING, group.restarts)
+        ownership = Ownership(node, epochs, Stage.STARTING, failover.restarts)
         name = self._env.name_of(node.node)
-        failed_move = policy.why_move_failed(self._cluster, group, name)
-        group = self._starts.after_placement(group, name, placement, hosts)
-        return replace(group, ownership=ownership, target="", problem="", failed_move=failed_move)
+        failed_move = policy.why_move_failed(self._cluster, failover, name)
+        failover = self._starts.after_placement(failover, name, placement, hosts)
+        return replace(
+            failover, ownership=ownership, target="", problem="", failed_move=failed_move
+        )
 
-    def _judge(self, group: Group, ownership: Ownership, status: ServiceStatus | None) -> Group:
-        """Return the group after its next step, given that all its arrays are still active on its
-        owner. `status` is the owner's report on the services, or None if there is none yet."""
+    def _judge(
+        self, failover: Failover, ownership: Ownership, status: ServiceStatus | None
+    ) -> Failover:
+        """Return the failover after its next step, given that all its arrays are still active on
+        its owner. `status` is the owner's report on the services, or None if there is none yet."""
         state, owner = status.state if status else None, self._env.name_of(ownership.owner.node)
-        group = policy.with_status(group, status) if status else group
-        is_automatic, progress = group.mode is Mode.AUTOMATIC, self._progress_of(group)
-        if is_automatic and self._has_lost_storage(group, ownership.owner, progress):
-            left = self._leave(group, Stage.STOPPING, Cause.STORAGE_LOST)
-            return replace(left, cause=Cause.STORAGE_LOST, problem=group.problem)
-        if status and group.former_services:
-            held = {array: one for array in group.held_arrays if (one := self._state(array))}
-            if (changed := policy.after_change(group, status, held)) != group:
+        failover = policy.with_status(failover, status) if status else failover
+        is_automatic, progress = failover.mode is Mode.AUTOMATIC, self._progress_of(failover)
+        if is_automatic and self._has_lost_storage(failover, ownership.owner, progress):
+            left = self._leave(failover, Stage.STOPPING, Cause.STORAGE_LOST)
+            return replace(left, cause=Cause.STORAGE_LOST, problem=failover.problem)
+        if status and failover.former_services:
+            held = {array: one for array in failover.held_arrays if (one := self._state(array))}
+            if (changed := policy.after_change(failover, status, held)) != failover:
                 return changed
         if ownership.stage is Stage.STOPPING:
-            return group
-        if group.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
-            return self._leave(group, Stage.STOPPING, Cause.COMMAND)
+            return failover
+        if failover.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
+            return self._leave(failover, Stage.STOPPING, Cause.COMMAND)
         if state is ServiceState.UP and ownership.stage is Stage.STARTING:
-            group = self._starts.after_success(group, owner)
-            return replace(group, ownership=replace(ownership, stage=Stage.RUNNING), origin="")
+            failover = self._starts.after_success(failover, owner)
+            return replace(failover, ownership=replace(ownership, stage=Stage.RUNNING), origin="")
         if state is ServiceState.STARTING and ownership.stage is Stage.RUNNING:
-            return replace(group, ownership=replace(ownership, stage=Stage.STARTING))
-        if group.mode is Mode.SUSPENDED:
-            return group
+            return replace(failover, ownership=replace(ownership, stage=Stage.STARTING))
+        if failover.mode is Mode.SUSPENDED:
+            return failover
         if state is ServiceState.FAILED:
-            detail, storage = group.problem or "it failed", self._progress_of(group).storage
-            group = self._starts.after_failure(group, detail, storage, self._ready_hosts())
-            return self._leave(group, Stage.STOPPING, Cause.SERVICE_FAILED, detail)
-        if state is ServiceState.UP and self._age_ms(group) >= FAILURES_EXPIRE_MS:
-            group = rules.without_failures(group)
-        return self._move_if_wanted(group, owner, status.fault if status else "")
+            detail, storage = failover.problem or "it failed", self._progress_of(failover).storage
+            failover = self._starts.after_failure(failover, detail, storage, self._ready_hosts())
+            return self._leave(failover, Stage.STOPPING, Cause.SERVICE_FAILED, detail)
+        if state is ServiceState.UP and self._age_ms(failover) >= FAILURES_EXPIRE_MS:
+            failover = rules.without_failures(failover)
+        return self._move_if_wanted(failover, owner, status.fault if status else "")
 
-    def _move_if_wanted(self, group: Group, owner: str, fault: str) -> Group:
-        """Return the group with a move begun, if a command, a drain or a lasting fault needs one.
+    def _move_if_wanted(self, failover: Failover, owner: str, fault: str) -> Failover:
+        """Return the failover with a move begun, if a command, a drain or a lasting fault needs
+        one.
 
-        The group moves only if a ready candidate other than `owner` is fit and reaches a full copy.
-        Otherwise the group's `problem` may be set to the reason why it stays.
+        The failover moves only if a ready candidate other than `owner` is fit and reaches a full
+        copy. Otherwise the failover's `problem` may be set to the reason why it stays.
         """
-        if group.target == owner:
-            return replace(group, target="", moves_cold=False)
-        if group.former_services and (not fault or migrations.moves_live(group)):
-            return group  # The owner may yet undo the change, which the next owner could not.
-        ready = self._ready_nodes(group)
-        unfit = {name: why for name, why in self._unfit(group).items() if name != owner}
+        if failover.target == owner:
+            return replace(failover, target="", moves_cold=False)
+        if failover.former_services and (not fault or migrations.moves_live(failover)):
+            return failover  # The owner may yet undo the change, which the next owner could not.
+        ready = self._ready_nodes(failover)
+        unfit = {name: why for name, why in self._unfit(failover).items() if name != owner}
         nodes = {name: ready[name] for name in policy.fit_nodes(ready, unfit) if name != owner}
-        is_drained = not rules.is_candidate(self._cluster, group, owner)
-        is_fault_due = self._is_fault_due(group, fault)
-        if group.target or (is_drained and not group.failed_move):
-            return self._move_as_planned(group, owner, nodes)
+        is_drained = not rules.is_candidate(self._cluster, failover, owner)
+        is_fault_due = self._is_fault_due(failover, fault)
+        if failover.target or (is_drained and not failover.failed_move):
+            return self._move_as_planned(failover, owner, nodes)
         if not is_fault_due:
-            self._progress_of(group).move = None
-        elif able := self._nodes_with_copy(group, nodes):
-            left = self._leave(group, Stage.STOPPING, Cause.SERVICE_FAILED, fault)
-            states = self._states(group)
-            best = rules.best_node(left, able, states, self._env.sites, (), self._doubted(group))
+            self._progress_of(failover).move = None
+        elif able := self._nodes_with_copy(failover, nodes):
+            left = self._leave(failover, Stage.STOPPING, Cause.SERVICE_FAILED, fault)
+            states = self._states(failover)
+            best = rules.best_node(left, able, states, self._env.sites, (), self._doubted(failover))
             return replace(left, target=best)
         if is_drained:
-            return _noting(group, f"it cannot leave {owner}: {group.failed_move}")
-        return _noting(group, "; ".join(unfit.values()))
+            return _noting(failover, f"it cannot leave {owner}: {failover.failed_move}")
+        return _noting(failover, "; ".join(unfit.values()))
 
-    def _is_fault_due(self, group: Group, fault: str) -> bool:
-        progress, now_ms = self._progress_of(group), self._env.now_ms
+    def _is_fault_due(self, failover: Failover, fault: str) -> bool:
+        progress, now_ms = self._progress_of(failover), self._env.now_ms
         if not fault:
             progress.fault_since_ms = None
             return False
         if progress.fault_since_ms is None:
             progress.fault_since_ms = now_ms
-        return policy.moves_for_fault(group, now_ms - progress.fault_since_ms, self._env.timing)
+        return policy.moves_for_fault(failover, now_ms - progress.fault_since_ms, self._env.timing)
 
-    def _move_as_planned(self, group: Group, owner: str, nodes: dict[str, Incarnation]) -> Group:
-        nodes = {name: node for name, node in nodes.items() if group.target in ("", name)}
-        able, move = self._nodes_with_copy(group, nodes), self._progress_of(group).move
-        if able and migrations.moves_live(group):
-            states, doubted = self._states(group), self._doubted(group)
-            best = rules.best_node(group, able, states, self._env.sites, (), doubted)
-            return migrations.begun(group, able[best])
+    def _move_as_planned(
+        self, failover: Failover, owner: str, nodes: dict[str, Incarnation]
+    ) -> Failover:
+        nodes = {name: node for name, node in nodes.items() if failover.target in ("", name)}
+        able, move = self._nodes_with_copy(failover, nodes), self._progress_of(failover).move
+        if able and migrations.moves_live(failover):
+            states, doubted = self._states(failover), self._doubted(failover)
+            best = rules.best_node(failover, able, states, self._env.sites, (), doubted)
+            return migrations.begun(failover, able[best])
         if able and move and move.survey:
-            self._starts.on_move(group, move.survey)
-            cause = Cause.COMMAND if group.target else Cause.DRAINED
-            return replace(self._leave(group, Stage.STOPPING, cause), origin=owner)
-        is_undecided = not (move and move.has_failed) if nodes else self._awaits_nodes(group)
+            self._starts.on_move(failover, move.survey)
+            cause = Cause.COMMAND if failover.target else Cause.DRAINED
+            return replace(self._leave(failover, Stage.STOPPING, cause), origin=owner)
+        is_undecided = not (move and move.has_failed) if nodes else self._awaits_nodes(failover)
         if is_undecided:
-            return group
-        if group.target:
-            return _noting(replace(group, target=""), self._unfit(group).get(group.target, ""))
-        obstacles = {name: f"{name} reaches no full copy" for name in nodes} | self._unfit(group)
+            return failover
+        if failover.target:
+            return _noting(
+                replace(failover, target=""), self._unfit(failover).get(failover.target, "")
+            )
+        obstacles = {name: f"{name} reaches no full copy" for name in nodes} | self._unfit(failover)
         obstacles.pop(owner, None)
         cause_text = "; ".join(obstacles.values()) or "no other candidate is ready"
-        return _noting(group, f"it cannot leave {owner}: {cause_text}")
+        return _noting(failover, f"it cannot leave {owner}: {cause_text}")
 
     def _nodes_with_copy(
-        self, group: Group, nodes: dict[str, Incarnation]
+        self, failover: Failover, nodes: dict[str, Incarnation]
     ) -> dict[str, Incarnation]:
-        progress = self._progress_of(group)
+        progress = self._progress_of(failover)
         move = progress.move = progress.move or _PlannedMove()
-        self._survey(move, group, set(nodes.values()))
+        self._survey(move, failover, set(nodes.values()))
         able = move.survey.nodes_with_copy if move.survey else ()
         return {name: node for name, node in nodes.items() if node in able}
 
-    def _survey(self, move: _PlannedMove, group: Group, nodes: set[Incarnation]) -> None:
+    def _survey(self, move: _PlannedMove, failover: Failover, nodes: set[Incarnation]) -> None:
         if move.survey is None and nodes and self._env.now_ms >= move.next_survey_ms:
             wake = partial(wake_in, self._env, 0)
-            move.survey = Survey(self._rounds, self._states(group), nodes, wake)
+            move.survey = Survey(self._rounds, self._states(failover), nodes, wake)
         elif move.survey and move.survey.is_complete and not move.survey.nodes_with_copy & nodes:
             move.survey, move.has_failed = None, True
             move.next_survey_ms = self._env.now_ms + self._env.timing.retry_max_ms
 
-    def _has_lost_storage(self, group: Group, owner: Incarnation, progress: _Progress) -> bool:
-        others = set(self._ready_nodes(group).values()) - {owner}
+    def _has_lost_storage(
+        self, failover: Failover, owner: Incarnation, progress: _Progress
+    ) -> bool:
+        others = set(self._ready_nodes(failover).values()) - {owner}
         # A start is watched even without other nodes, since an outage would excuse its failure.
-        is_starting = group.ownership and group.ownership.stage is Stage.STARTING
+        is_starting = failover.ownership and failover.ownership.stage is Stage.STARTING
         if not (others or is_starting) or owner not in self._detector.candidates():
             progress.storage = None
             return False
         progress.storage = progress.storage or StorageWatch(self._env, self._rounds, owner)
-        progress.storage.poll(self._states(group), others)
+        progress.storage.poll(self._states(failover), others)
         return progress.storage.is_lost and bool(others)
 
-    def _leave(self, group: Group, stage: Stage, cause: Cause, failure: str = "") -> Group:
-        """Return the group in `stage`, which is STOPPING or RELEASING, with `cause` and any
-        `failure` recorded. A group that is already stopping keeps its first cause, and records no
-        failure."""
-        ownership = group.ownership
+    def _leave(self, failover: Failover, stage: Stage, cause: Cause, failure: str = "") -> Failover:
+        """Return the failover in `stage`, which is STOPPING or RELEASING, with `cause` and any
+        `failure` recorded. A failover that is already stopping keeps its first cause, and records
+        no failure."""
+        ownership = failover.ownership
         assert ownership is not None
-        group = replace(group, ownership=replace(ownership, stage=stage))
-        group = replace(group, problem="", has_fault=False, step="", failed_move="")
-        group = replace(group, moves_cold=False)
+        failover = replace(failover, ownership=replace(ownership, stage=stage))
+        failover = replace(failover, problem="", has_fault=False, step="", failed_move="")
+        failover = replace(failover, moves_cold=False)
         if stage is Stage.RELEASING:
-            group = guests.without_guest_failures(replace(group, former_services=None))
+            failover = guests.without_guest_failures(replace(failover, former_services=None))
         if ownership.stage is Stage.STOPPING:
-            return group
+            return failover
         name = self._env.name_of(ownership.owner.node)
         if failure:
-            group = policy.with_failure(group, name, failure)
-        return replace(group, cause=cause, former_owner=name)
+            failover = policy.with_failure(failover, name, failure)
+        return replace(failover, cause=cause, former_owner=name)
 
 
-def _status_in(report: ServiceReport | None, group: ArrayId, epoch: int) -> ServiceStatus | None:
+def _status_in(report: ServiceReport | None, failover: ArrayId, epoch: int) -> ServiceStatus | None:
     statuses = report.statuses if report else ()
-    return next((one for one in statuses if (one.group, one.epoch) == (group, epoch)), None)
+    return next((one for one in statuses if (one.group, one.epoch) == (failover, epoch)), None)
 
 
-def _noting(group: Group, obstacle: str) -> Group:
-    """Return the group with `obstacle`, the reason why it cannot move, as its `problem`.
+def _noting(failover: Failover, obstacle: str) -> Failover:
+    """Return the failover with `obstacle`, the reason why it cannot move, as its `problem`.
 
-    The group is unchanged if `obstacle` is empty, or if the group is not running or has a fault.
+    The failover is unchanged if `obstacle` is empty, or if the failover is not running or has a
+    fault.
     """
-    is_running = group.ownership is not None and group.ownership.stage is Stage.RUNNING
-    if obstacle and is_running and not group.has_fault:
-        return replace(group, problem=rules.clipped(obstacle))
-    return group
+    is_running = failover.ownership is not None and failover.ownership.stage is Stage.RUNNING
+    if obstacle and is_running and not failover.has_fault:
+        return replace(failover, problem=rules.clipped(obstacle))
+    return failover

@@ -60,7 +60,7 @@ class Survey:
 
 
 class StorageWatch:
-    """Regularly probes the members on a group's owner. While the owner reaches no full copy, the
+    """Regularly probes the members on a failover's owner. While the owner reaches no full copy, the
     other candidates are probed too."""
 
     def __init__(self, env: Env, rounds: Rounds, owner: Incarnation) -> None:

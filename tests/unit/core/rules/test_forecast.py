@@ -39,7 +39,7 @@ OWNER_LOST = Loss(LossKind.HOST, "a")
 def situation(*, candidates=("a", "b"), mode=model.Mode.AUTOMATIC, drained=(), **facts):
     """Return three nodes, of which a owns a failover and c is the writer. None means no facts."""
     config = model.FailoverConfig(model.Services((model.Volume(ARRAY),)), candidates)
-    group = model.Group(config, mode, model.Ownership(N1, (1,), model.Stage.RUNNING))
+    group = model.Failover(config, mode, model.Ownership(N1, (1,), model.Stage.RUNNING))
     voters = tuple(Voter(name, one.node) for name, one in NODES.items())
     cluster = ClusterState("uuid", "test", voters, level=MAX_FEATURE_LEVEL)
     return Situation(
@@ -254,7 +254,7 @@ def failover(*states, successor="b"):
     ownership = model.Ownership(states[0].running[0], (1,) * len(states), model.Stage.RUNNING)
     owner = next(name for name, one in NODES.items() if one == ownership.owner)
     config = model.FailoverConfig(services, tuple(dict.fromkeys((owner, successor))))
-    return model.Group(config, model.Mode.AUTOMATIC, ownership)
+    return model.Failover(config, model.Mode.AUTOMATIC, ownership)
 
 
 def outcomes_of(loss, states, *groups, **changes):

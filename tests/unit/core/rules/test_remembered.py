@@ -2,11 +2,17 @@
 
 from mdcluster.core.model.changes import ClearFailures, RecordFence
 from mdcluster.core.model.cluster import ClusterState, FailedFence, Voter
-from mdcluster.core.model.failover import DETAIL_BYTES_MAX, FailoverConfig, Group, Services, Volume
+from mdcluster.core.model.failover import (
+    DETAIL_BYTES_MAX,
+    Failover,
+    FailoverConfig,
+    Services,
+    Volume,
+)
 from mdcluster.core.rules.failover import remembered
 from mdcluster.core.rules.failover.lifecycle import clipped
 
-GROUP = Group(FailoverConfig(Services((Volume("r"),))))
+GROUP = Failover(FailoverConfig(Services((Volume("r"),))))
 
 
 def test_many_failed_starts_lose_old_details_but_no_node():

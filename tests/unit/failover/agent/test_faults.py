@@ -8,7 +8,7 @@ from ipaddress import ip_address, ip_interface
 
 import pytest
 
-from mdcluster.core.model.failover import Action, Group, ServiceStatus
+from mdcluster.core.model.failover import Action, Failover, ServiceStatus
 from mdcluster.core.rules.failover.retries import with_status
 from mdcluster.failover.agent import agent, link_watch, run
 from mdcluster.failover.host import address_probe
@@ -144,7 +144,7 @@ async def test_a_slow_recovery_from_a_crash_is_an_outage_but_no_failure(rig):
     assert await after(rig, 100_000) == "starting"
     assert not progress(rig).fault
     status = ServiceStatus("g", 1, progress(rig).state, progress(rig).detail, progress(rig).step)
-    assert with_status(Group(config=None), status).has_fault
+    assert with_status(Failover(config=None), status).has_fault
     rig.set_unit("db.service", "active")
     await rig.reaches("up")
     assert not progress(rig).detail

@@ -119,9 +119,9 @@ async def test_only_old_sets_that_nobody_needs_are_removed(hosts, digest, monkey
     monkeypatch.setattr(store, "UNCOMMITTED_S", -1)
     await a.copies.prune([digest])
     assert [bool(a.store.bundles(one)) for one in digests] == [True, False, True]
-    store.prune_groups(a.state_dir, ["g"])
+    store.prune_failovers(a.state_dir, ["g"])
     assert a.store.bundles(digest)
-    store.prune_groups(a.state_dir, [])
+    store.prune_failovers(a.state_dir, [])
     assert not [*(a.state_dir / "guests").iterdir()]
 
 

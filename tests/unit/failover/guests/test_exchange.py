@@ -57,7 +57,7 @@ async def pair(hosts, monkeypatch):
     hosts[0].define_all()
     digest, peers = await hosts[0].pack(taken=GUESTS), {}
     ownership = model.Ownership(kit.INCARNATIONS[0], (1,), model.Stage.RUNNING)
-    group = model.Group(model.FailoverConfig(SERVICES), ownership=ownership, definitions=digest)
+    group = model.Failover(model.FailoverConfig(SERVICES), ownership=ownership, definitions=digest)
     owner, standby = (Daemon(host, at, group, peers) for at, host in enumerate(hosts))
     owner.exchange.on_order(model.Order("g", 1, model.Action.RUN, SERVICES, definitions=digest))
     await until(lambda: standby.exchange.problems(group) == ())
