@@ -14,8 +14,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 SECTORS_BY_NAME = """
 import os
 from mdcluster.daemon import main
-from mdcluster.md import member_io
-member_io.probe_align = lambda fd: 4096 if "4kn" in os.readlink(f"/proc/self/fd/{fd}") else 512
+from mdcluster.md.io import member
+member.probe_align = lambda fd: 4096 if "4kn" in os.readlink(f"/proc/self/fd/{fd}") else 512
 raise SystemExit(main.main())
 """
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Final, Self
 
-from rich.console import Console, Failover
+from rich.console import Console, Group
 from rich.live import Live
 from rich.progress_bar import ProgressBar
 from rich.table import Table
@@ -183,10 +183,10 @@ class Screen(Lines):
 
     # --- the status panel ----------------------------------------------------------------
 
-    def _render_panel(self) -> Failover:
+    def _render_panel(self) -> Group:
         cluster, seen = self._cluster, self._last_poll
         if cluster is None:
-            return Failover()
+            return Group()
         parts: list[Text | Table] = [Text(""), _nodes(cluster, seen)]
         if seen.array is not None:
             parts += [Text(""), _array(seen.array)]
@@ -195,7 +195,7 @@ class Screen(Lines):
         parts.append(Text(""))
         parts += [_event(one, seen.names) for one in cluster.feed.recent(EVENTS_SHOWN)]
         parts += [Text(""), Text(f"{self.elapsed} s  {self._step}", "bold cyan", no_wrap=True)]
-        return Failover(*parts)
+        return Group(*parts)
 
 
 def make_view() -> Lines:

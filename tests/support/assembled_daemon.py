@@ -108,7 +108,7 @@ def _stand_ins(base: Path) -> dict[str, object]:
     return {
         "md.open.KernelDriver": partial(KernelDriver, sysfs_root=base / "sys"),
         "md.open.has_multipath": lambda: True,
-        "md.kernel._driver.arrays.remove_unused_gates": lambda: None,
+        "md.kernel.driver.arrays.remove_unused_gates": lambda: None,
         "md.kernel._helper._helpers": [],
         "md.kernel.linux.dm.open_control": Mock(side_effect=DmError("control", OSError())),
         "daemon._fail_fast.limit_queueing": lambda *_: None,

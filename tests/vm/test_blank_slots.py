@@ -9,9 +9,9 @@ LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 
 ARRAYS = {"idle": ("d1", "d2"), "busy": ("d3", "d4")}
 BLOCK = b"torn".ljust(4096)
 DAEMON = """
-from mdcluster.core.writer.commit import _superblock_pacer
+from mdcluster.core.writer.commit import superblock_pacer
 from mdcluster.daemon import main
-_superblock_pacer.UNPACED_ARRAYS_MAX = 0
+superblock_pacer.UNPACED_ARRAYS_MAX = 0
 raise SystemExit(main.main())
 """
 

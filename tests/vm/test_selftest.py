@@ -46,7 +46,7 @@ def test_without_dmsetup_it_says_what_was_not_tried(lab: Lab) -> None:
 def test_a_kernel_that_lets_failing_writes_through_does_not_pass(lab: Lab) -> None:
     """Without `external_bbl`, md blocks only the first failing write. The self-test must notice."""
     script = (
-        "from mdcluster.md.kernel import selftest as s\n"
+        "from mdcluster.md.kernel.selftest import checks as s\n"
         "from mdcluster.md.kernel.linux import sysfs\n"
         "real = sysfs.write_attribute\n"
         "def without(path, value):\n"

@@ -18,7 +18,7 @@ from mdcluster.core.model.ids import (
     DeviceId,
     NodeId,
 )
-from mdcluster.core.model.reasons import Reason
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies.erasing import Target, permit_overwrite
 from mdcluster.core.rules.copies.fitting import block_size_refusal
 from mdcluster.core.rules.copies.permits import Permit
@@ -27,7 +27,7 @@ from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.host.files import open_fd
-from mdcluster.md.io.member import probe_align
+from mdcluster.md.io import member as member_io
 from mdcluster.members import area, errors
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.disks import stable_name
@@ -142,7 +142,7 @@ class DiskAccess:
 
     def permit(
         self, seen: DeviceScan, device: DeviceId | None, becomes: DeviceId | None = None
-    ) -> Permit | Reason:
+    ) -> Permit | Refusal:
         """Ask to overwrite a disk whose metadata names `device`."""
         target = Target(
             seen.path, device, seen.twin, seen.device_id_in_nonce, self.attached_as(seen)
@@ -151,7 +151,7 @@ class DiskAccess:
 
     async def block_size_refusal(
         self, state: ArrayState, seen: DeviceScan, *, force: bool
-    ) -> Reason | None:
+    ) -> Refusal | None:
         """Compare the block sizes that the disk and the array have on this host."""
         disk_bytes = await self._block_bytes(seen)
         if disk_bytes <= state.block_bytes:
@@ -219,4 +219,4 @@ class DiskAccess:
 def _image_block_bytes(path: str) -> int:
     """Return the alignment that the embedded driver needs for an image file."""
     with open_fd(path, os.O_RDONLY | os.O_DIRECT) as fd:
-        return probe_align(fd)
+        return member_io.probe_align(fd)

@@ -4,12 +4,7 @@ import asyncio
 import json
 import os
 
-from mdcluster.control.access import (
-    READ_ONLY_CLIENTS_MAX,
-    READ_ONLY_VERBS,
-    Caller,
-    failover_warnings,
-)
+from mdcluster.control.access import READ_ONLY_CLIENTS_MAX, READ_ONLY_VERBS, Caller, group_warnings
 from mdcluster.control.credentials import Credentials
 from mdcluster.control.server import ControlServer
 from mdcluster.control.verbs import ARGS, PROPOSAL_MAX_BYTES
@@ -55,8 +50,8 @@ async def test_readers_change_nothing_and_cannot_lock_root_out(tmp_path, monkeyp
 
 
 def test_a_missing_group_is_a_warning():
-    assert "no group 'no-such-group'" in next(failover_warnings("no-such-group"))
-    assert not [*failover_warnings(""), *failover_warnings("root")]
+    assert "no group 'no-such-group'" in next(group_warnings("no-such-group"))
+    assert not [*group_warnings(""), *group_warnings("root")]
 
 
 def test_only_a_false_claim_changes_a_proposal_id():

@@ -134,9 +134,9 @@ def test_background_work_ranks_below_the_rest_of_the_daemon() -> None:
 )
 def test_only_a_node_takes_its_priority_before_the_slow_imports(tmp_path, options, tuned_early):
     script = (
-        "import sys; from mdcluster import _launch; from mdcluster.daemon import resources\n"
+        "import sys; from mdcluster import launch; from mdcluster.daemon import resources\n"
         "resources.tune_process = lambda: print('tuned', 'mdcluster.core' in sys.modules)\n"
-        "_launch.mdclusterd()"
+        "launch.mdclusterd()"
     )
     words = [sys.executable, "-c", script, f"--config={tmp_path}/missing", *options]
     done = subprocess.run(words, capture_output=True, text=True, check=False)

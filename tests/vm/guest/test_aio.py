@@ -24,7 +24,7 @@ import os, sys
 from pathlib import Path
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.fence.process import ProcessLock
-from mdcluster.md import aio
+from mdcluster.md.io import aio
 from mdcluster.md.io.buffers import as_aligned
 lock = ProcessLock.acquire(Path(sys.argv[1]), {INCARNATION!r})
 fd, data = os.open(sys.argv[2], os.O_RDWR | os.O_DIRECT), as_aligned(b"x" * 4096)

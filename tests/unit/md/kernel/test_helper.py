@@ -64,8 +64,8 @@ def test_a_lost_helper_ends_the_daemon_and_is_no_error_of_a_device(helper, monke
 def test_the_helper_dies_with_its_daemon():
     """The helper inherits the output pipes, so `subprocess.run` returns only once it has exited."""
     script = (
-        "import os; from mdcluster.md.kernel import helper_module\n"
-        "with helper_module.helper_process(): os.kill(os.getpid(), 9)"
+        "import os; from mdcluster.md.kernel.linux import helper\n"
+        "with helper.helper_process(): os.kill(os.getpid(), 9)"
     )
     ran = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, timeout=LIMIT_S, check=False

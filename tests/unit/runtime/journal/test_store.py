@@ -372,7 +372,7 @@ import os, sys
 from contextlib import suppress
 from pathlib import Path
 from mdcluster.core.model.cluster import HardState
-from mdcluster.runtime import store
+from mdcluster.runtime.journal import store
 
 def fill(base):
     with (base / "filler").open("ab", buffering=0) as file, suppress(OSError):
