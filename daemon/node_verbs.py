@@ -13,7 +13,7 @@ from mdcluster.control.verbs import Args, NodeArgs, SyncSpeedArgs
 from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.checks.bundle import SupportBundle
 from mdcluster.daemon.checks.checkup import CHECK_TIMEOUT_MS, NodeChecker
@@ -102,7 +102,7 @@ class NodeVerbs:
         name = names[found[0]]
         node = next((x for x in found if x in views.connected_nodes(view)), None)
         if node is None:
-            raise RequestError(Reason(Code.PREPARE_FAILED, f"{name} is not connected"))
+            raise RequestError(Refusal(Code.PREPARE_FAILED, f"{name} is not connected"))
         if node == view.me.node:
             return node
         levels = dict(view.levels)
@@ -111,9 +111,9 @@ class NodeVerbs:
             if is_held and not Feature.REMOTE_CALLS.exists_at(levels[one]):
                 cause = f"this needs feature level {Feature.REMOTE_CALLS.level}"
                 steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
-                raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, steps))
+                raise RequestError(Refusal(Code.NEEDS_UPGRADE, cause, steps))
         if not Feature.REMOTE_CALLS.exists_at(levels.get(node, 0)):
-            raise RequestError(Reason(Code.NEEDS_UPGRADE, f"the daemon on {name} is too old"))
+            raise RequestError(Refusal(Code.NEEDS_UPGRADE, f"the daemon on {name} is too old"))
         return node
 
     async def _collect_member_io(self) -> dict[str, object]:
@@ -130,10 +130,10 @@ class NodeVerbs:
 
     def _connected_voters(self, args: SyncSpeedArgs) -> dict[str, NodeId]:
         if not 0 <= (args.speed_max_kib or 0) <= SPEED_KIB_MAX:
-            raise RequestError(Reason(Code.INVALID, f"the limit is 0 to {SPEED_KIB_MAX} KiB/s"))
+            raise RequestError(Refusal(Code.INVALID, f"the limit is 0 to {SPEED_KIB_MAX} KiB/s"))
         view = self._view()
         if view.cluster.voter(view.me.node) is None:
-            raise RequestError(Reason(Code.CONFLICT, "this node has no vote", "use a voter"))
+            raise RequestError(Refusal(Code.CONFLICT, "this node has no vote", "use a voter"))
         voters = (
             voter for voter in view.cluster.voters if voter.node in views.connected_nodes(view)
         )
@@ -149,7 +149,7 @@ class NodeVerbs:
         results = zip(voters, await asyncio.gather(*calls, return_exceptions=True), strict=True)
         if failed := [f"{name}: {error}" for name, error in results if error]:
             cause = f"the limit is not set everywhere: {'; '.join(failed)}"
-            raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "repeat the command"))
+            raise RequestError(Refusal(Code.OUTCOME_UNKNOWN, cause, "repeat the command"))
         absent = [voter.name for voter in self._view().cluster.voters if voter.name not in voters]
         return f"not on {', '.join(absent)}, which is not connected" if absent else ""
 

@@ -7,7 +7,7 @@ into one clear line and an exit code, and only a bug produces a traceback.
 from typing import ClassVar
 
 from mdcluster.core.model.cures import cures_of
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 
 
 class MdclusterError(Exception):
@@ -16,12 +16,12 @@ class MdclusterError(Exception):
     default_code: ClassVar[Code] = Code.FAILED
 
     @property
-    def refusal(self) -> Reason:
-        """This error as a `Reason` (code, text and cures). Plain text gets `default_code`."""
+    def refusal(self) -> Refusal:
+        """This error as a `Refusal` (code, text and cures). Plain text gets `default_code`."""
         given = self.args[0] if self.args else ""
-        if isinstance(given, Reason):
+        if isinstance(given, Refusal):
             return given
-        return Reason(self.default_code, str(self), cures=cures_of(given))
+        return Refusal(self.default_code, str(self), cures=cures_of(given))
 
 
 class RequestError(MdclusterError):

@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from mdcluster.control import errors, protocol
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import Args, ChangeArgs, EventsArgs, Verb, build_request, parse_args
-from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 
 CONNECT_TIMEOUT_S = 2.0
 RETRY_S = 0.25
@@ -49,7 +49,7 @@ class RefusedError(errors.ControlError):
 
 def _shows_older_daemon(reply: protocol.Reply, verb: Verb, args: Args) -> bool:
     """Return whether the daemon could not parse a request that is valid in this version."""
-    if not (isinstance(reply.text, Reason) and reply.text.code == Code.BAD_REQUEST):
+    if not (isinstance(reply.text, Refusal) and reply.text.code == Code.BAD_REQUEST):
         return False
     try:
         parse_args(build_request(reply.id, verb, args))
@@ -125,7 +125,7 @@ class Client:
             except RefusedError as error:
                 if lost is None or not is_change or error.code not in _LOCAL_REFUSAL_CODES:
                     raise
-                reason = Reason(Code.OUTCOME_UNKNOWN, error.refusal.cause, OUTCOME_UNKNOWN_ADVICE)
+                reason = Refusal(Code.OUTCOME_UNKNOWN, error.refusal.cause, OUTCOME_UNKNOWN_ADVICE)
                 raise RefusedError(verb, reason) from None
             except errors.NoDaemonError:
                 self.close()
@@ -182,7 +182,7 @@ class Client:
                 continue
             if answer.id == number and _shows_older_daemon(answer, verb, args):
                 cause = "the running daemon is too old for this command"
-                raise RefusedError(verb, Reason(Code.BAD_REQUEST, cause, "upgrade and restart it"))
+                raise RefusedError(verb, Refusal(Code.BAD_REQUEST, cause, "upgrade and restart it"))
             if answer.final:
                 return self._raise_if_refused(verb, answer)
             if progress is not None:

@@ -31,7 +31,7 @@ from mdcluster.control.protocol import (
     request_id_of_line,
 )
 from mdcluster.control.verbs import EventsArgs, Verb, parse_args
-from mdcluster.core.model.reasons import Code, Reason, ReplyState, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState, prefixed
 from mdcluster.errors import MdclusterError
 
 QUEUE_MAX_BYTES = 4 * LINE_MAX_BYTES
@@ -175,7 +175,7 @@ class ControlServer:
         client = _Client(reader, writer, self._handler, self._keepalive_s, throttle)
         limit = access.READ_ONLY_CLIENTS_MAX if read_only else CLIENTS_MAX
         if sum(other.read_only == read_only for other in self._clients) >= limit:
-            busy = Reason(Code.BUSY, f"too many clients: {limit} are connected")
+            busy = Refusal(Code.BUSY, f"too many clients: {limit} are connected")
             client.send(Reply(NO_ID, ReplyState.REFUSED, busy))
             await client.flush_and_close()
             return
@@ -225,7 +225,7 @@ class _Client:
         try:
             line = encode(reply)
         except ProtocolError as bad:
-            line = encode(Reply(reply.id, ReplyState.REFUSED, Reason(Code.INTERNAL, str(bad))))
+            line = encode(Reply(reply.id, ReplyState.REFUSED, Refusal(Code.INTERNAL, str(bad))))
         self.send_line(line)
 
     def send_line(self, line: bytes) -> None:
@@ -281,7 +281,7 @@ class _Client:
             return None
         except asyncio.LimitOverrunError:
             text = f"a line of more than {LINE_MAX_BYTES} bytes"
-            self.send(Reply(NO_ID, ReplyState.REFUSED, Reason(Code.BAD_REQUEST, text)))
+            self.send(Reply(NO_ID, ReplyState.REFUSED, Refusal(Code.BAD_REQUEST, text)))
             return None
         except OSError:
             return None
@@ -302,7 +302,7 @@ class _Client:
             return
         if self.read_only and not access.is_read_only(request):
             cause = f"{request.verb}: this user has read-only access"
-            denied = Reason(Code.PERMISSION_DENIED, cause, "run it as root")
+            denied = Refusal(Code.PERMISSION_DENIED, cause, "run it as root")
             self.send(Reply(request.id, ReplyState.REFUSED, denied))
             return
         if request.id in self._requests:
@@ -315,7 +315,7 @@ class _Client:
             task = asyncio.create_task(self._answer(request))
             self._requests[request.id] = task
             return
-        self.send(Reply(request.id, ReplyState.REFUSED, Reason(Code.BAD_REQUEST, text)))
+        self.send(Reply(request.id, ReplyState.REFUSED, Refusal(Code.BAD_REQUEST, text)))
 
     async def _answer(self, request: Request) -> None:
         """Run the handler for one request, and send a final reply even if the handler fails."""
@@ -329,7 +329,9 @@ class _Client:
             if not sink.finished:
                 log.error("control request %s ended without a reply", request.verb)
                 sink.refused(
-                    Reason(Code.INTERNAL, f"{request.verb}: the daemon gave no answer; see its log")
+                    Refusal(
+                        Code.INTERNAL, f"{request.verb}: the daemon gave no answer; see its log"
+                    )
                 )
         except MdclusterError as error:
             if not sink.finished:
@@ -338,7 +340,7 @@ class _Client:
             log.exception("control request %s failed", request.verb)
             if not sink.finished:
                 text = f"{request.verb}: internal error in the daemon; see its log"
-                sink.refused(Reason(Code.INTERNAL, text))
+                sink.refused(Refusal(Code.INTERNAL, text))
         finally:
             keepalives.cancel()
             self._requests.pop(request.id, None)

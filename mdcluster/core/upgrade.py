@@ -27,7 +27,7 @@ from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL, required_level
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
@@ -54,7 +54,7 @@ def why_needs_upgrade(
         return ""
     step = steps_to_raise_level(behind(level), holders(level)) or "try again in a moment"
     cause = f"this needs feature level {level}, and the cluster is at {cluster.level}"
-    return Reason(Code.NEEDS_UPGRADE, cause, step)
+    return Refusal(Code.NEEDS_UPGRADE, cause, step)
 
 
 class Upgrade:

@@ -9,7 +9,7 @@ from mdcluster.control.verbs import ContinueWithoutArgs
 from mdcluster.core.events import PeerWaived
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import CLUSTER_KEY, DeviceId, NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.ties.waiver import sole_peer
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError, RequestError
@@ -72,7 +72,7 @@ class ContinueWithoutRequest:
             ):
                 why = adopted_elsewhere_message(seen.path, seen.other_cluster)
                 hint = "use that cluster; --force continues with the other arrays only"
-                raise RequestError(Reason(Code.NEEDS_FORCE, why.cause, hint))
+                raise RequestError(Refusal(Code.NEEDS_FORCE, why.cause, hint))
         paths = {
             seen.path: seen.device
             for seen in scans
@@ -90,7 +90,7 @@ class ContinueWithoutRequest:
                 cause = (
                     f"this node is out of date: {path} shows that {self._peer_name} went on alone"
                 )
-                raise RequestError(Reason(Code.CONFLICT, cause, f"start {self._peer_name}"))
+                raise RequestError(Refusal(Code.CONFLICT, cause, f"start {self._peer_name}"))
 
     async def _run_on_member(
         self, device: DeviceId, path: str, call: Callable[[], bool | None]
@@ -108,20 +108,20 @@ class ContinueWithoutRequest:
                 f"{self._array_by_in_sync_member[device]}: {why}"
             )
             hint = f"use --force only if {self._peer_name} has not run alone since both were up"
-            raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
+            raise RequestError(Refusal(Code.NEEDS_FORCE, cause, hint))
 
 
 def _dead_peer(view: NodeView, name: str) -> NodeId:
     named, peer = find_nodes(node_names(view), name), sole_peer(view.cluster, view.me.node)
     if peer is None:
         cause = "--continue-without is for one of exactly two voters without a witness"
-        raise RequestError(Reason(Code.INVALID, cause, "see mdcadm --why"))
+        raise RequestError(Refusal(Code.INVALID, cause, "see mdcadm --why"))
     if peer not in named:
         hint = f"that is {node_names(view)[peer]}"
-        raise RequestError(Reason(Code.INVALID, f"{name} is not the other voter", hint))
+        raise RequestError(Refusal(Code.INVALID, f"{name} is not the other voter", hint))
     if peer in view.up:
-        raise RequestError(Reason(Code.CONFLICT, f"{name} is connected", "power it off first"))
+        raise RequestError(Refusal(Code.CONFLICT, f"{name} is connected", "power it off first"))
     if view.writer is not None and view.waived != peer:
         cause = "the writer's lease has not expired yet"
-        raise RequestError(Reason(Code.BUSY, cause, "try again in a few seconds"))
+        raise RequestError(Refusal(Code.BUSY, cause, "try again in a few seconds"))
     return peer

@@ -12,7 +12,7 @@ from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import Args, ContinueWithoutArgs, Verb
 from mdcluster.core.effects import ClientReply
-from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers.continue_without import ContinueWithoutRequest
 from mdcluster.handlers.failover.commands import FailoverCommands
@@ -169,7 +169,7 @@ class Dispatcher:
             await self._node.next_event()
         if not view.waived:
             cause = f"{args.node} has connected meanwhile"
-            raise RequestError(Reason(Code.CONFLICT, cause, "see mdcadm --cluster"))
+            raise RequestError(Refusal(Code.CONFLICT, cause, "see mdcadm --cluster"))
         sink.done("")
 
     async def _plan_continue_without(self, args: ContinueWithoutArgs, _: ReplySink) -> DryRunData:

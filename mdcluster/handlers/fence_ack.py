@@ -7,7 +7,7 @@ from collections.abc import Callable
 from mdcluster.core.events import FenceAcked
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -38,7 +38,7 @@ async def confirm_fencing(
             return f"{name} is declared fenced"
         if time.monotonic() > end_s:
             cause = f"{name} has not been dropped: the writer still hears it, or cannot commit"
-            raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "see mdcadm --why"))
+            raise RequestError(Refusal(Code.OUTCOME_UNKNOWN, cause, "see mdcadm --why"))
 
 
 def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]:
@@ -57,10 +57,10 @@ def nodes_to_confirm(node_name: str, view: NodeView) -> tuple[list[NodeId], str]
     if (view.role == views.WRITER_ROLE or view.writer is not None) and answers and not awaited:
         drill = mdcadm("--fence-drill", name, risky=True)
         hint = Hint("stop it first; to have the cluster fence it as a test, run ", drill)
-        raise RequestError(Reason(Code.CONFLICT, f"{name} is alive and responding", hint))
+        raise RequestError(Refusal(Code.CONFLICT, f"{name} is alive and responding", hint))
     if view.writer is None and view.role != views.WRITER_ROLE:
         cause = "there is no writer to accept --fence-ack; see --why"
-        raise RequestError(Reason(Code.NO_WRITER, cause))
+        raise RequestError(Refusal(Code.NO_WRITER, cause))
     return nodes, name
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.core.model.cures import NODE, Hint, run_first
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError, RequestError
@@ -72,7 +72,7 @@ class FenceDrill:
                 cause = f"{name} was not fenced within {limit_s} s"
                 if reason:
                     cause += f": {reason}"
-                raise RequestError(Reason(Code.PREPARE_FAILED, cause, "run mdcadm --doctor"))
+                raise RequestError(Refusal(Code.PREPARE_FAILED, cause, "run mdcadm --doctor"))
             await asyncio.sleep(POLL_S)
         return f"{name} was fenced after {time.monotonic() - began_s:.0f} s"
 
@@ -93,7 +93,7 @@ class FenceDrill:
             cause, cure = f"there would be no quorum without {name}", "add a witness or a node"
         else:
             return name, -(-limit_ms // 1000)
-        raise RequestError(Reason(Code.CONFLICT, cause, cure))
+        raise RequestError(Refusal(Code.CONFLICT, cause, cure))
 
 
 def _incarnations(view: NodeView, node: NodeId) -> set[Incarnation]:

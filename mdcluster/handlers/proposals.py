@@ -32,7 +32,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
-from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
 from mdcluster.handlers.forecast.lookout import Lookout
@@ -114,7 +114,7 @@ class Proposals:
         if not retried and self._node.runtime.persist_problem:
             # This node cannot send a proposal until its journal is writable again.
             cause = f"{self._node.runtime.persist_problem}; run the command on another node"
-            raise RequestError(Reason(Code.UNAVAILABLE, cause, refusal_texts.NOTHING_CHANGED))
+            raise RequestError(Refusal(Code.UNAVAILABLE, cause, refusal_texts.NOTHING_CHANGED))
         requests = await self._changes_for(verb, args, proposal, built)
         if len(requests) > 1 and not retried:
             await self._validate_all(proposal, requests, sink)
@@ -325,7 +325,7 @@ class Proposals:
 
 
 def _outcome_unknown_error(cause: str, hint: str = "see mdcadm --why") -> RequestError:
-    return RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, hint))
+    return RequestError(Refusal(Code.OUTCOME_UNKNOWN, cause, hint))
 
 
 def _has_device_keywords(args: ManageArgs) -> bool:

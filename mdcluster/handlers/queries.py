@@ -25,7 +25,7 @@ from mdcluster.core.events import DryRunRequested
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import BumpEventCount
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, NodeId
-from mdcluster.core.model.reasons import Reason, reason_of
+from mdcluster.core.model.reasons import Refusal, as_refusal
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -261,9 +261,9 @@ class Queries:
         event = DryRunRequested(f"look/{uuid4()}", (BumpEventCount(array),))
         reply = await self._node.submit(event, sink)
         if reply.plan is None:
-            reason = reason_of(reply.text)
+            reason = as_refusal(reply.text)
             # Drop the refusal's advice, which is meant for a user who requested a change.
-            raise RequestError(Reason(reason.code, reason.cause))
+            raise RequestError(Refusal(reason.code, reason.cause))
         newest = reply.plan.changes[0].before
         assert isinstance(newest, ArrayState)
         return newest

@@ -7,7 +7,7 @@ from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.md.driver import Driver
@@ -56,13 +56,13 @@ class Shutdown:
         view = self._view()
         if not view.cluster.supports(Feature.CLUSTER_SHUTDOWN):
             cause = f"--shutdown needs feature level {Feature.CLUSTER_SHUTDOWN.level}"
-            raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, "stop each daemon by itself"))
+            raise RequestError(Refusal(Code.NEEDS_UPGRADE, cause, "stop each daemon by itself"))
         found = [*await self._arrays_in_use(), *await self._send_shutdown_requests(confirmed=False)]
         if found:
             cause = "; ".join(f"{wait.subject}: {wait.reason}" for wait in found[:8])
             owned = [info.name for info in infos(view) if info.owner]
             hint = run_first("--failover-stop", *owned) if owned else ""
-            raise RequestError(Reason(Code.PREPARE_FAILED, f"cannot shut down: {cause}", hint))
+            raise RequestError(Refusal(Code.PREPARE_FAILED, f"cannot shut down: {cause}", hint))
         _refuse_unreachable_nodes(view := self._view())
         names = sorted(views.node_names(view)[node] for node in views.connected_nodes(view))
         nodes = tuple(NodePlan(name, ("stops its arrays, then its daemon",)) for name in names)
@@ -75,7 +75,7 @@ class Shutdown:
         if found := await self._send_shutdown_requests(confirmed=True):
             names = ", ".join(wait.subject for wait in found)
             cause = f"the shutdown was not confirmed by {names}"
-            raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "stop mdclusterd there"))
+            raise RequestError(Refusal(Code.OUTCOME_UNKNOWN, cause, "stop mdclusterd there"))
 
     async def _send_shutdown_requests(self, *, confirmed: bool) -> list[WaitInfo]:
         view = self._view()
@@ -95,4 +95,4 @@ def _refuse_unreachable_nodes(view: NodeView) -> None:
             "is powered off: ",
             mdcadm("--fence-ack", silent[0], risky=True),
         )
-        raise RequestError(Reason(Code.PREPARE_FAILED, cause, hint))
+        raise RequestError(Refusal(Code.PREPARE_FAILED, cause, hint))

@@ -15,7 +15,7 @@ from mdcluster.core.model.array import ArrayState, Snapshot
 from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.snapshots import snapshot_array
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -77,7 +77,7 @@ class LocalSnapshots:
             return None
         found = named_snapshot(args, self._view())
         if found is None or found[1].uuid not in self._assembled_here():
-            raise RequestError(Reason(Code.CONFLICT, "the snapshot was stopped meanwhile"))
+            raise RequestError(Refusal(Code.CONFLICT, "the snapshot was stopped meanwhile"))
         return await asyncio.shield(self._start(*found))
 
     def stop_ended_snapshots(self) -> None:
@@ -110,7 +110,7 @@ class LocalSnapshots:
             return info
         cause = f"the member failed during the split, so there is no snapshot {args.name}"
         hint = Hint("run ", mdcadm(args.array, "--re-add", "faulty"), ", and split again")
-        raise RequestError(Reason(Code.FAILED, cause, hint))
+        raise RequestError(Refusal(Code.FAILED, cause, hint))
 
     async def _find_member_path(self, array: ArrayState) -> str:
         """Return the path of the snapshot's member, rejecting clones and older copies of it."""
@@ -121,7 +121,7 @@ class LocalSnapshots:
             why = "the device found here is an older copy"
         if why:
             cause = f"cannot assemble snapshot {array.name} from member {member.device}: {why}"
-            raise RequestError(Reason(Code.NOT_FOUND, cause, "make the disk visible to this node"))
+            raise RequestError(Refusal(Code.NOT_FOUND, cause, "make the disk visible to this node"))
         return self._disks.paths[member.device]
 
     async def _start(self, state: ArrayState, snapshot: Snapshot) -> StartResult:
@@ -141,7 +141,7 @@ class LocalSnapshots:
                     await run_steps(driver, (Start(array, paths, -1, read_only=True),))
                 except EXPECTED_ERRORS as error:
                     hint = Hint("try again, or cancel with ", mdcadm("--stop", array.name))
-                    raise RequestError(Reason(Code.FAILED, str(error), hint)) from None
+                    raise RequestError(Refusal(Code.FAILED, str(error), hint)) from None
                 self._running.add(array.uuid)
             view = self._view()
             self.stop_ended_snapshots()
@@ -153,7 +153,7 @@ class LocalSnapshots:
             try:
                 await self._driver.stop(array)
             except ArrayBusyError as error:
-                raise RequestError(Reason(Code.BUSY, str(error), "close it first")) from None
+                raise RequestError(Refusal(Code.BUSY, str(error), "close it first")) from None
         self._running.discard(array)
 
     async def _force_stop(self, array: ArrayId) -> None:
@@ -168,4 +168,4 @@ async def _wait_until(reached: Callable[[], bool], timeout_message: str) -> None
         if reached():
             return
         await asyncio.sleep(POLL_S)
-    raise RequestError(Reason(Code.OUTCOME_UNKNOWN, timeout_message, "see mdcadm --why"))
+    raise RequestError(Refusal(Code.OUTCOME_UNKNOWN, timeout_message, "see mdcadm --why"))

@@ -15,7 +15,7 @@ from mdcluster.core.model.changes import AdoptArray
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.adoption import ADOPTED_BITMAP_SLOT
 from mdcluster.core.rules.copies import importing, survivors
 from mdcluster.core.rules.copies.records import Copies
@@ -99,7 +99,7 @@ def read_plain_member(path: str, force: bool) -> PlainMember:
     if superblock.has_guard_bit and not force:
         owner = f" {found.header.cluster_name}" if found.header is not None else ""
         raise MembersError(
-            Reason(
+            Refusal(
                 Code.NEEDS_FORCE,
                 f"{path} belongs to cluster{owner}; use --force only if that cluster, or its "
                 "record of this array, is permanently lost: data will be corrupted if any of its "

@@ -11,7 +11,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import NewMember
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules.copies.erasing import Target, permit_overwrite
 from mdcluster.core.rules.copies.twins import Clone, Undecided
@@ -97,7 +97,7 @@ def why_not_claim(
             return problem
     unconfirmed = [kind for kind in warnings if kind and not force]
     return (
-        Reason(Code.NEEDS_CONFIRMATION, "; ".join(unconfirmed), OVERWRITE_HINT)
+        Refusal(Code.NEEDS_CONFIRMATION, "; ".join(unconfirmed), OVERWRITE_HINT)
         if unconfirmed
         else ""
     )
@@ -128,7 +128,7 @@ def _size_problem(member: NewMember, seen: DeviceScan) -> str:
 
 def _adopted_elsewhere_error(
     state: ArrayState, device: DeviceId, path: str, seen: DeviceScan
-) -> Reason:
+) -> Refusal:
     hint = Hint("leave it to that cluster, and run ", mdcadm(state.name, "--remove", device))
     return adopted_elsewhere_message(path, seen.other_cluster, hint)
 
@@ -151,7 +151,7 @@ def _in_use_problem(
     """Return the refusal of `permit_overwrite` in the words that suit a new member, or ''."""
     device = seen.device or (DeviceId(str(seen.nonce.device)) if seen.nonce else None)
     target = Target(member.path, device, seen.twin, seen.device_id_in_nonce)
-    if not isinstance(refusal := permit_overwrite(target, arrays), Reason):
+    if not isinstance(refusal := permit_overwrite(target, arrays), Refusal):
         return ""
     for other in () if isinstance(seen.twin, Clone | Undecided) else arrays:
         if device is None or (present := other.member(device)) is None:
@@ -161,7 +161,7 @@ def _in_use_problem(
         if other.is_snapshot_member(device):
             break
         if other is state:
-            return Reason(Code.CONFLICT, already_member_hint(other, present, member.path))
+            return Refusal(Code.CONFLICT, already_member_hint(other, present, member.path))
         cause = f"{member.path} is a member of array {other.name} (it is {present.state.label})"
         return Hint(cause, "; ", remove_member_hint(other, present))
     return refusal

@@ -8,7 +8,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.ids import CLUSTER_KEY, DeviceId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.quorum.stable_state import tombstone_version
 from mdcluster.core.rules.forks import is_forked
 from mdcluster.errors import MdclusterError
@@ -36,9 +36,9 @@ def resolve_fork_hint(name: str) -> str:
     return Hint("choose the half to keep: ", cure)
 
 
-def fork_error_message(path: str, name: str) -> Reason:
+def fork_error_message(path: str, name: str) -> Refusal:
     cause = f"{name} is forked: {path} was used on its own and may hold writes that the array lacks"
-    return Reason(Code.CONFLICT, cause, resolve_fork_hint(name))
+    return Refusal(Code.CONFLICT, cause, resolve_fork_hint(name))
 
 
 def may_be_forked(superblock: Superblock, state: ArrayState) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from mdcluster.core.model.cures import Hint
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
@@ -44,8 +44,8 @@ def other_cluster(seen: DeviceScan, cluster_uuid: str | None) -> str:
     return f"cluster {header.cluster_name} ({header.cluster_uuid})"
 
 
-def adopted_elsewhere_message(path: str, owner: str, hint: str = OUTDATED_ARRAY_HINT) -> Reason:
-    return Reason(Code.CONFLICT, f"{path} belongs to {owner}, which has adopted it", hint)
+def adopted_elsewhere_message(path: str, owner: str, hint: str = OUTDATED_ARRAY_HINT) -> Refusal:
+    return Refusal(Code.CONFLICT, f"{path} belongs to {owner}, which has adopted it", hint)
 
 
 class Ownership:

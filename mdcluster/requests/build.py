@@ -17,7 +17,7 @@ from mdcluster.core.model.changes import AddMember, FailMember, ReAddMember, Rem
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
 from mdcluster.core.model.ids import DeviceId, NodeId
-from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
+from mdcluster.core.model.reasons import Code, Refusal, as_refusal, prefixed
 from mdcluster.core.rules.adoption import adoption_problem
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.copies import returns
@@ -135,9 +135,9 @@ def _lists_original(clone: DeviceScan, scans: DeviceScans) -> bool:
     return any(not isinstance(seen.twin, Clone | Undecided) for seen in same)
 
 
-def _no_in_sync_member_refusal(state: ArrayState, devices: Sequence[str]) -> Reason:
+def _no_in_sync_member_refusal(state: ArrayState, devices: Sequence[str]) -> Refusal:
     name, paths = state.name, " ".join(map(excerpt, devices))
-    return Reason(
+    return Refusal(
         Code.PREPARE_FAILED,
         f"cannot start {name} from {paths}, even with --force: no member in sync is named",
         with_way_back(Hint("run ", mdcadm("--assemble", name), ", which finds them"), state),
@@ -154,7 +154,7 @@ def _array_to_start(
         uuid = parse_uuid(args.uuid or "")
         if named := next((s for s in arrays if uuid and parse_uuid(s.uuid) == uuid), None):
             text = Hint(f"{error}; {named.uuid} is called {named.name}", _start_by_name_hint(named))
-            raise RequestError(Reason(Code.NOT_FOUND, text)) from None
+            raise RequestError(Refusal(Code.NOT_FOUND, text)) from None
         if not args.devices:
             raise
         name = args.devices[0]
@@ -210,9 +210,9 @@ def sync_action(
 ) -> ChangeRequest:
     array = find_array(arrays, args.array).uuid
     if (args.until_s or args.resume) and args.action is not verbs.SyncActionName.CHECK:
-        raise RequestError(Reason(Code.INVALID, "only a check takes until_s or resume"))
+        raise RequestError(Refusal(Code.INVALID, "only a check takes until_s or resume"))
     if not 0 <= args.until_s < 1 << 40:
-        raise RequestError(Reason(Code.INVALID, "until_s must be a Unix time in seconds, or 0"))
+        raise RequestError(Refusal(Code.INVALID, "until_s must be a Unix time in seconds, or 0"))
     if args.resume:
         return ChangeRequest(changes.SetCheckWindow(array, args.until_s, is_open=True))
     if args.action is verbs.SyncActionName.IDLE:
@@ -231,7 +231,7 @@ def sync_budget(args: verbs.SyncBudgetArgs) -> ChangeRequest:
         ("number of syncs", args.syncs_max, _SYNCS_MAX),
     ):
         if not 0 <= (value or 0) <= most:
-            raise RequestError(Reason(Code.INVALID, f"the {what} must be 0 to {most}"))
+            raise RequestError(Refusal(Code.INVALID, f"the {what} must be 0 to {most}"))
     return ChangeRequest(changes.SetSyncBudget(args.total_speed_kib, args.syncs_max, args.parallel))
 
 
@@ -384,7 +384,7 @@ def re_add(
     if path is None:
         cause = f"member {member.device} was not found on this node"
         hint = Hint("give its path, or run ", mdcadm(state.name, "--add", DEVICE))
-        raise RequestError(Reason(Code.NOT_FOUND, cause, hint))
+        raise RequestError(Refusal(Code.NOT_FOUND, cause, hint))
     return (ChangeRequest(ReAddMember(state.uuid, member.device, path), args.force),)
 
 
@@ -431,7 +431,7 @@ def remove(
     for member in (m for m in gone if m.role >= 0 and state.exclusive and not state.running):
         cause = f"{state.name}: hot remove failed for {args.device}: it is {member.state.label}"
         hint = Hint("run ", remove_command(state, member))
-        raise RequestError(Reason(Code.CONFLICT, cause, hint))
+        raise RequestError(Refusal(Code.CONFLICT, cause, hint))
     return tuple(ChangeRequest(RemoveMember(state.uuid, m.device), args.force) for m in gone)
 
 
@@ -483,7 +483,7 @@ def predict_states(
     others = [other for other in arrays if other is not state]
     after = apply_change(state, change, others=others, force=request.force)
     if isinstance(after, Refused):
-        return tuple(arrays), reason_of(after.why, Code.CONFLICT)
+        return tuple(arrays), as_refusal(after.why, Code.CONFLICT)
     return tuple(after if one is state else one for one in arrays), ""
 
 
@@ -522,5 +522,5 @@ def admit(
         raise RequestError(f"node {excerpt(name)} is not a voter of this cluster; check clusterips")
     if node not in connected:  # An offline UUID may be that of the host that was replaced.
         cause = f"node {excerpt(name)} does not answer: start its daemon, then admit it"
-        raise RequestError(Reason(Code.CONFLICT, cause))
+        raise RequestError(Refusal(Code.CONFLICT, cause))
     return ChangeRequest(changes.BindVoter(name, node, replace=True))

@@ -13,7 +13,7 @@ from mdcluster.core.model.changes import CreateArray, ForgetArray, NewMember
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.ids import MEMBERS_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
-from mdcluster.core.model.reasons import Code, Reason, prefixed, reason_of
+from mdcluster.core.model.reasons import Code, Refusal, as_refusal, prefixed
 from mdcluster.core.model.refusal_texts import FORCE_HINT, OVERWRITE_HINT
 from mdcluster.core.rules.copies.twins import Clone, Undecided
 from mdcluster.core.rules.creation import name_conflict
@@ -61,7 +61,7 @@ def create_or_replace(
         return (create(args, scans, arrays, now_s),)
     if args.force and not args.run:  # `--force` skips the confirmation, so it must not replace.
         cause = f"cannot create {old.name}: the name is taken by a stopped array"
-        raise RequestError(Reason(Code.CONFLICT, cause, "to overwrite that array, add --run"))
+        raise RequestError(Refusal(Code.CONFLICT, cause, "to overwrite that array, add --run"))
     if parse_uuid(args.uuid or "") == parse_uuid(old.uuid):
         raise RequestError(
             Hint(
@@ -80,7 +80,7 @@ def create_or_replace(
         if error.refusal.code != Code.NEEDS_CONFIRMATION:
             raise
         cause = f"{error.refusal.cause}; {cause}"
-    raise RequestError(Reason(Code.NEEDS_CONFIRMATION, cause, OVERWRITE_HINT))
+    raise RequestError(Refusal(Code.NEEDS_CONFIRMATION, cause, OVERWRITE_HINT))
 
 
 def _is_member(seen: DeviceScan, state: ArrayState) -> bool:
@@ -253,13 +253,13 @@ def _with_size_warning(problem: str, devices: Sequence[DeviceScan], plan: Member
     largest = max(devices, key=lambda seen: seen.size_bytes)
     size = plan.component_size_sectors
     room = largest.size_bytes // SECTOR - plan.data_offset_sectors
-    other = reason_of(problem)
+    other = as_refusal(problem)
     certain = problem and other.code != Code.NEEDS_CONFIRMATION
     if certain or (room - size) * 100 <= room:
         return problem
     unlike = f"largest drive ({largest.path}) exceeds size ({size // 2}K) by more than 1%"
     cause = f"{unlike}; {other.cause}" if problem else unlike
-    return Reason(Code.NEEDS_CONFIRMATION, cause, other.hint or FORCE_HINT)
+    return Refusal(Code.NEEDS_CONFIRMATION, cause, other.hint or FORCE_HINT)
 
 
 def _with_data_offset(

@@ -6,7 +6,7 @@ from mdcluster.control.verbs import ActivateArgs, ExclusiveArgs, Verb
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import CreateArray, SetExclusive, StartArray, StopArray
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -55,5 +55,5 @@ def with_local_owner(requests: Changes, view: NodeView) -> Changes:
 def _require_voter(view: NodeView, action: str) -> NodeId:
     if view.cluster.voter(view.me.node) is None:
         cause = f"cannot {action} on {view.name}: it is a spectator, or has no vote yet"
-        raise RequestError(Reason(Code.CONFLICT, cause, "run the command on a voter"))
+        raise RequestError(Refusal(Code.CONFLICT, cause, "run the command on a voter"))
     return view.me.node

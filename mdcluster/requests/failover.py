@@ -17,7 +17,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.failover import FailoverConfig, Mode, Services, Volume
 from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of, settings_refusal
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -51,7 +51,7 @@ def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> Failov
     voter = view.cluster.voter_named(name := node_name(args.node, view))
     if voter and voter.node not in connected_nodes(view):
         cause = f"cannot move {state.name} to {name}, which is not connected"
-        raise RequestError(Reason(Code.PREPARE_FAILED, cause, "see mdcadm --cluster"))
+        raise RequestError(Refusal(Code.PREPARE_FAILED, cause, "see mdcadm --cluster"))
     return MoveFailover(state.uuid, name, _is_cold(args, view))
 
 
@@ -187,7 +187,7 @@ def _require_level(
     if not view.cluster.supports(feature):
         cause = f"{subject} needs feature level {feature.level}"
         steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
-        raise RequestError(Reason(Code.NEEDS_UPGRADE, cause, steps or "see mdcadm --cluster"))
+        raise RequestError(Refusal(Code.NEEDS_UPGRADE, cause, steps or "see mdcadm --cluster"))
 
 
 def _given(new: _T | None, old: _T) -> _T:

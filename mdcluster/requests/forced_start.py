@@ -18,7 +18,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId
 from mdcluster.core.model.ranges import difference, union
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.data_loss import is_dispensable
 from mdcluster.core.rules.sync.bad_sectors import ranges_within_limit
 from mdcluster.errors import RequestError
@@ -38,7 +38,7 @@ def changes_before_start(
     if damaged and not args.force:
         cause = f"the superblock on {given[damaged[0].device].path} was overwritten"
         hint = "use --force to recover it from an intact member; a last copy is taken as it is"
-        raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
+        raise RequestError(Refusal(Code.NEEDS_FORCE, cause, hint))
     if not args.force:
         return ()
     recover = [m for m in damaged if _has_better_copy(state, m, scans)]
@@ -46,7 +46,7 @@ def changes_before_start(
         if not _has_better_copy(state, member, given):
             cause = f"{given[member.device].path} was overwritten, and an intact copy was not named"
             hint = f"name all members (see mdcadm --detail {state.name})"
-            raise RequestError(Reason(Code.CONFLICT, cause, hint))
+            raise RequestError(Refusal(Code.CONFLICT, cause, hint))
     requests = list(_mark_unreadable(state, scans))
     if kept := tuple(
         _as_new_member(m, m.device, given[m.device]) for m in damaged if m not in recover

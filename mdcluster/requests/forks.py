@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from mdcluster.control.verbs import MemberArgs, ResolveForkArgs
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import AdoptArray, ArrayChange, FailMember, RemoveMember
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.refusal_texts import FORCE_HINT
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.forks import is_forked, state_of_half
@@ -39,10 +39,10 @@ async def resolve_fork(
     forked = [one for seen in members if (one := await detector.check(seen))]
     if not forked:
         cause = f"no disk that this node sees is forked from {state.name}"
-        raise RequestError(Reason(Code.CONFLICT, cause, "see mdcadm --why on each node"))
+        raise RequestError(Refusal(Code.CONFLICT, cause, "see mdcadm --why on each node"))
     if all(seen.identity != keep.identity for seen in members):
         cause = f"{excerpt(args.keep)} is not a member of either half of {state.name}"
-        raise RequestError(Reason(Code.NOT_FOUND, cause, "see mdcinspect compare"))
+        raise RequestError(Refusal(Code.NOT_FOUND, cause, "see mdcinspect compare"))
     chosen = next((one for one in forked if one.device == keep.device), None)
     if chosen is None:
         changes, lost = _keep_current_half(state, keep, forked, members)
@@ -52,7 +52,7 @@ async def resolve_fork(
     if not args.force:
         cause = _describe_loss(state, lost)
         # The client can separate this hint from the cause, which it prints as the loss.
-        raise RequestError(Reason(Code.NEEDS_FORCE, cause, FORCE_HINT))
+        raise RequestError(Refusal(Code.NEEDS_FORCE, cause, FORCE_HINT))
     return requests
 
 
@@ -102,11 +102,11 @@ def _require_complete_half(
 ) -> None:
     if all(member.device != keep.device for member in half.in_sync):
         cause = f"{keep.path} is not in sync in its half of {half.name}"
-        raise RequestError(Reason(Code.INVALID, cause, "name a member that is"))
+        raise RequestError(Refusal(Code.INVALID, cause, "name a member that is"))
     missing = {member.device for member in half.in_sync} - {seen.device for seen in present}
     if not survives_without(half, *missing):
         cause = f"the half on {keep.path} is incomplete without {', '.join(sorted(missing))}"
-        raise RequestError(Reason(Code.NOT_FOUND, cause, "make its disks visible to every node"))
+        raise RequestError(Refusal(Code.NOT_FOUND, cause, "make its disks visible to every node"))
 
 
 def _change_requests(

@@ -11,7 +11,7 @@ from mdcluster.control.verbs import AdoptArgs
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import CreateArray, NewMember, RaiseBlockSize
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies import importing
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.copies.twins import Clone, naming_refusal
@@ -72,7 +72,7 @@ def _image_of(seen: DeviceScan, arrays: Sequence[ArrayState]) -> importing.Image
     owner = next((state for state in arrays if state.member(seen.device)), None)
     if owner is not None and not isinstance(seen.twin, Clone):
         cause = f"{seen.path} is a member of array {owner.name}, not a clone of one"
-        refusal = Reason(Code.CONFLICT, cause, "name its snapshot, on a node that sees both")
+        refusal = Refusal(Code.CONFLICT, cause, "name its snapshot, on a node that sees both")
         raise RequestError(naming_refusal(seen.path, seen.twin) or refusal)
     commit = None if seen.lost_header else seen.last_commit
     if commit is not None and commit.key == seen.array and commit.version >= seen.version:
@@ -89,7 +89,7 @@ def _accepted_plan(
         if one.state.uuid != images[0].state.uuid:
             raise RequestError(f"{images[0].path} and {one.path} belong to different arrays")
     plan = importing.plan_import(images)
-    if isinstance(plan, Reason):
+    if isinstance(plan, Refusal):
         raise RequestError(plan)
     foreign = (
         f"{seen.path} may be a live member of {seen.other_cluster}, which would lose it"
@@ -97,7 +97,7 @@ def _accepted_plan(
         if seen.other_cluster
     )
     if not force and (risks := "; ".join((*foreign, *plan.risks))):
-        raise RequestError(Reason(Code.NEEDS_FORCE, risks, "use --force to accept that"))
+        raise RequestError(Refusal(Code.NEEDS_FORCE, risks, "use --force to accept that"))
     return plan
 
 

@@ -8,7 +8,7 @@ from mdcluster.core.model.array import ArrayState, Member, Snapshot
 from mdcluster.core.model.cures import Cure, Hint, cures_of, mdcadm
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.message_parts import parts_of
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.twins import naming_refusal
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
@@ -54,8 +54,8 @@ def replace_uuids_with_paths(
             *(_with_paths(x, paths) if isinstance(x, Cure) else _UUID.sub(name, x) for x in parts)
         )
 
-    if isinstance(text, Reason):
-        return Reason(text.code, convert(text.given_cause), convert(text.hint), text.cures)
+    if isinstance(text, Refusal):
+        return Refusal(text.code, convert(text.given_cause), convert(text.hint), text.cures)
     return str(convert(text))
 
 
@@ -90,7 +90,7 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
     if found := find_snapshot(known, text):
         cause = f"{name} is a read-only snapshot of {found[0].name}"
         hint = "it takes only --assemble, --stop, --detail, --rejoin and --forget"
-        raise RequestError(Reason(Code.INVALID, cause, hint))
+        raise RequestError(Refusal(Code.INVALID, cause, hint))
     matches = [state for state in known if name in superblock_aliases(state.set_name)]
     if len(matches) == 1:
         return matches[0]
@@ -103,7 +103,7 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
     if len(known) > _LISTED_ARRAYS_MAX:
         names += f" and {len(known) - _LISTED_ARRAYS_MAX} more"
     cause = f"there is no array {excerpt(text)} in this cluster; its arrays are: {names}"
-    raise RequestError(Reason(Code.NOT_FOUND, cause))
+    raise RequestError(Refusal(Code.NOT_FOUND, cause))
 
 
 def superblock_aliases(set_name: str) -> tuple[str, ...]:
@@ -130,7 +130,7 @@ def find_nodes(names: Mapping[NodeId, str], text: str) -> tuple[NodeId, ...]:
         return found
     known = ", ".join(sorted(names.values())) or "none"
     cause = f"there is no node {excerpt(text)}; the known nodes are: {known}"
-    raise RequestError(Reason(Code.NOT_FOUND, cause))
+    raise RequestError(Refusal(Code.NOT_FOUND, cause))
 
 
 def find_member(
@@ -156,7 +156,7 @@ def find_member(
     if seen and seen.array is not None and parse_uuid(seen.array) == parse_uuid(state.uuid):
         why = Hint(": it was removed; to add it, run ", mdcadm(state.name, "--add", text))
     cause = Hint(f"{excerpt(text)} is not a member of array {state.name}", why)
-    raise RequestError(Reason(Code.NOT_FOUND, cause))
+    raise RequestError(Refusal(Code.NOT_FOUND, cause))
 
 
 def describe_membership(seen: DeviceScan) -> str:

@@ -22,7 +22,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import MEMBERS_MAX, DeviceId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules import data_loss
 from mdcluster.core.rules.copies import survivors
@@ -63,7 +63,7 @@ _AddMemberArgs = verbs.CreateArgs | verbs.ManageArgs | MemberArgs | verbs.GrowAr
 
 
 class DeviceScanner(Protocol):
-    """Access to this node's devices, implemented by `mdcluster.members.MemberDisks`."""
+    """Access to this node's devices, implemented by `MemberDisks`."""
 
     @property
     def paths(self) -> Mapping[DeviceId, str]:
@@ -174,7 +174,9 @@ class RequestBuilder:
             if flagged:
                 cause = f"--write-mostly needs feature level {Feature.SITES.level}"
                 steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
-                raise RequestError(Reason(Code.CONFLICT, cause, steps or "upgrade all nodes first"))
+                raise RequestError(
+                    Refusal(Code.CONFLICT, cause, steps or "upgrade all nodes first")
+                )
             return requests
         paths = list(new_member_paths(requests)) if settings.devices else []
         found = await asyncio.to_thread(settings.sites_of, paths) if paths else []
@@ -210,7 +212,7 @@ class RequestBuilder:
             cause = f"cannot create {name}: the name is taken by a stopped array"
             forget = mdcadm("--forget", name, risky=True)
             hint = Hint("this node finds no member; if they are permanently lost, run ", forget)
-            raise RequestError(Reason(Code.CONFLICT, cause, hint))
+            raise RequestError(Refusal(Code.CONFLICT, cause, hint))
 
     async def _exclusive_array_changes(
         self, verb: Verb, args: verbs.ActivateArgs | verbs.ExclusiveArgs
@@ -318,7 +320,7 @@ class RequestBuilder:
                 cause = f"{seen.path} belongs to another {seen.other_cluster}"
                 cure = mdcadm("--zero-superblock", "--force", seen.path, risky=True)
                 hint = Hint("only if that cluster no longer exists, run ", cure)
-                raise RequestError(Reason(Code.CONFLICT, cause, hint))
+                raise RequestError(Refusal(Code.CONFLICT, cause, hint))
 
     async def _adopt(self, _verb: Verb, args: verbs.AdoptArgs) -> Changes:
         paths = tuple(dict.fromkeys(args.devices))
@@ -339,14 +341,14 @@ class RequestBuilder:
                     hint = Hint(
                         f"this cluster has its own array {name}: first run ", forget_command(name)
                     )
-                    raise RequestError(Reason(Code.CONFLICT, cause, hint))
+                    raise RequestError(Refusal(Code.CONFLICT, cause, hint))
                 if isinstance(seen.twin, Clone):
                     cure = mdcadm("--import-clone", f"--name={name[:24]}-clone", *paths)
                     hint = Hint("to start it as a new array, run ", cure)
                     cause = f"{seen.path} is a clone of {seen.twin.original}"
-                    raise RequestError(Reason(Code.CONFLICT, cause, hint))
+                    raise RequestError(Refusal(Code.CONFLICT, cause, hint))
                 cause = f"{seen.path} already belongs to array {name} of this cluster"
-                raise RequestError(Reason(Code.CONFLICT, cause))
+                raise RequestError(Refusal(Code.CONFLICT, cause))
         everywhere = [seen.stable_path or seen.path for seen in scans]
         change = await self._devices.adoption(everywhere, args.name, args.force)
         request = build.adopt(args, change, self._array_states())
@@ -365,7 +367,7 @@ class RequestBuilder:
         if seen.twin is not None and may_differ and view.writer != view.me.node:
             cause = f"other disks have the UUID of {path}, and the writer may know one by that name"
             hint = "run the command on the writer, with the path that the disk has there"
-            raise RequestError(Reason(Code.CONFLICT, cause, hint))
+            raise RequestError(Refusal(Code.CONFLICT, cause, hint))
         state = next((one for one in self._array_states() if one.uuid == seen.array), None)
         had_role = seen.superblock is not None and seen.superblock.role <= ROLE_MAX
         ends_array = isinstance(requests[0].change, ForgetArray)
@@ -408,7 +410,9 @@ class RequestBuilder:
         if warnings:
             # Check the members' sites now: once the user confirms, `force` skips that check.
             await self._with_placement(tuple(requests), args)
-            raise RequestError(Reason(Code.NEEDS_CONFIRMATION, "; ".join(warnings), OVERWRITE_HINT))
+            raise RequestError(
+                Refusal(Code.NEEDS_CONFIRMATION, "; ".join(warnings), OVERWRITE_HINT)
+            )
         return tuple(requests)
 
     def _step_as_executed(self, step: MemberStep, request: ChangeRequest) -> MemberStep:

@@ -8,7 +8,7 @@ from mdcluster.core.model.array import ArrayState, Snapshot
 from mdcluster.core.model.changes import ForgetSnapshot, ReAddMember, SetSnapshotReader, SplitMember
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.copies.survivors import split_warning
 from mdcluster.core.view import NodeView
@@ -48,7 +48,7 @@ def snapshot_change(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Cha
         if isinstance(args, RejoinArgs):
             known = ", ".join(s.snapshot.name for s in array_states(view) if s.snapshot) or "none"
             cause = f"there is no snapshot {excerpt(args.array)} in this cluster"
-            raise RequestError(Reason(Code.NOT_FOUND, cause, f"its snapshots are: {known}"))
+            raise RequestError(Refusal(Code.NOT_FOUND, cause, f"its snapshots are: {known}"))
         return None
     state, snapshot = found
     if isinstance(args, RejoinArgs):
@@ -67,7 +67,7 @@ def snapshot_change(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Cha
         cause = f"{snapshot.name} is a snapshot"
         cure = mdcadm("--assemble" if on else "--stop", snapshot.name)
         hint = Hint("run ", cure, ", without other arguments, on each node")
-        raise RequestError(Reason(Code.INVALID, cause, hint))
+        raise RequestError(Refusal(Code.INVALID, cause, hint))
     return ChangeRequest(SetSnapshotReader(state.uuid, snapshot.uuid, view.me.node, on))
 
 
@@ -84,6 +84,6 @@ def _must_force_past_readers(snapshot: Snapshot, view: NodeView, *, force: bool)
     cause = f"snapshot {snapshot.name} is in use on {', '.join(nodes)}"
     if connected:
         hint = run_first("--stop", snapshot.name, node=nodes[0])
-        raise RequestError(Reason(Code.BUSY, cause, hint))
+        raise RequestError(Refusal(Code.BUSY, cause, hint))
     risk = "use --force only if nothing reads the snapshot there"
-    raise RequestError(Reason(Code.NEEDS_FORCE, f"{cause}, which is not connected", risk))
+    raise RequestError(Refusal(Code.NEEDS_FORCE, f"{cause}, which is not connected", risk))

@@ -23,7 +23,7 @@ from mdcluster.core.model.array import LeaveRecord
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
-from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog.device import NoWatchdog
 from mdcluster.runtime import observe
@@ -300,7 +300,7 @@ class Runtime:
             and proposal not in self._reply_callbacks
         ):
             cause = f"{PENDING_PROPOSALS_MAX} requests are already queued on this node"
-            raise MdclusterError(Reason(Code.BUSY, f"{cause}; try again later"))
+            raise MdclusterError(Refusal(Code.BUSY, f"{cause}; try again later"))
         self._reply_callbacks.setdefault(proposal, []).append(sink)
         self.feed(event)
 
@@ -412,7 +412,7 @@ def _check_encodable(event: events.ChangeRequested | events.DryRunRequested) -> 
             CODEC.encode(DryRun(0, event.proposal, event.changes, event.force))
     except WireError as bad:
         raise MdclusterError(
-            Reason(Code.INVALID, f"cannot send the request to other nodes: {bad}")
+            Refusal(Code.INVALID, f"cannot send the request to other nodes: {bad}")
         ) from None
 
 

@@ -15,7 +15,7 @@ from mdcluster.control.json_records import to_json
 from mdcluster.control.protocol import LINE_MAX_BYTES
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId, Text
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import MdclusterError
 from mdcluster.scheduling.tasks import start_job
 from mdcluster.wire.schema import BINARY_MAX_BYTES
@@ -73,11 +73,11 @@ class RemoteCalls:
             cause = f"its daemon did not answer within {deadline_s:g} s"
         except (ValueError, RecursionError):
             cause = "its answer cannot be read"
-        raise MdclusterError(Reason(Code.PREPARE_FAILED, cause))
+        raise MdclusterError(Refusal(Code.PREPARE_FAILED, cause))
 
     async def _exchange(self, node: NodeId, request: CallRequest) -> CallReply:
         if not self._send(node, request):
-            raise MdclusterError(Reason(Code.PREPARE_FAILED, "its daemon is not connected"))
+            raise MdclusterError(Refusal(Code.PREPARE_FAILED, "its daemon is not connected"))
         reply: asyncio.Future[CallReply] = asyncio.get_running_loop().create_future()
         self._pending[node, request.token] = reply
         try:

@@ -5,7 +5,7 @@ from contextlib import closing
 
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.members.discovery.device_scan import lock_exclusive, scan_device
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.superblock import BLOCK
@@ -32,7 +32,7 @@ def check_device(path: str, *, force: bool) -> None:
         ends = device.read(0, MIB) + device.read(device.size_bytes - MIB, MIB)
     if not force and ends != bytes(2 * MIB):
         cause = f"{path} contains {seen.foreign_data or 'data'}"
-        raise WitnessError(Reason(Code.NEEDS_FORCE, cause, "use --force to overwrite it"))
+        raise WitnessError(Refusal(Code.NEEDS_FORCE, cause, "use --force to overwrite it"))
 
 
 def initialize(path: str, *, force: bool = False) -> NodeId:

@@ -5,7 +5,7 @@ from dataclasses import fields, is_dataclass
 from enum import Enum
 
 from mdcluster.core.effects import Send
-from mdcluster.core.model.reasons import Reason
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.runtime.loop import CODEC
 from tests.sim.cores import node_core
 
@@ -44,7 +44,7 @@ def _values(value):
     """Convert a value to plain tuples that do not depend on field names or the order of sets."""
     if isinstance(value, Enum):
         return value.value
-    if isinstance(value, Reason):
+    if isinstance(value, Refusal):
         return value.code, str(value)
     if value is None or isinstance(value, int | float | str | bytes):
         return value

@@ -40,7 +40,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId, Incarnation
-from mdcluster.core.model.reasons import Code, reason_of
+from mdcluster.core.model.reasons import Code, as_refusal
 from mdcluster.core.rules.geometry import NEAR_LAYOUT_BASE
 from mdcluster.core.rules.sync.unowned import reported_state
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, SIZE_SECTORS, Disk
@@ -80,7 +80,7 @@ class Command:
 
     @property
     def has_unknown_outcome(self):
-        return self.answer == "refused" and reason_of(self.text).code == Code.OUTCOME_UNKNOWN
+        return self.answer == "refused" and as_refusal(self.text).code == Code.OUTCOME_UNKNOWN
 
     @property
     def is_finished(self) -> bool:
@@ -214,7 +214,7 @@ class Workload:
         request = self.commands.get(effect.proposal)
         if request is None:
             return
-        refused = effect.state == "refused" and reason_of(effect.text).code != Code.NO_WRITER
+        refused = effect.state == "refused" and as_refusal(effect.text).code != Code.NO_WRITER
         refused = refused and not self.world.check.is_released(getattr(request.change, "array", ""))
         late = (
             effect.proposal in self.world.check.refusal_terms

@@ -5,7 +5,7 @@ import time
 
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.verbs import NodeArgs, Verb
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Step
@@ -50,7 +50,7 @@ def fence_ack(runner: ChangeRunner, step: Step) -> None:
         )
         if not runner.output.ask(cause, f"Is {node} powered off? "):
             text = f"{node} was not declared fenced; --fence-drill has the cluster fence it"
-            raise RefusedError(Verb.FENCE_ACK, Reason(Code.NEEDS_CONFIRMATION, text))
+            raise RefusedError(Verb.FENCE_ACK, Refusal(Code.NEEDS_CONFIRMATION, text))
     reply = runner.send_step(step)
     text = f"{reply.text}." if reply.text and not runner.dry_run else done_text(step)
     runner.report_step(step, reply, text)

@@ -2,7 +2,7 @@
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import AdoptArgs, CreateArgs, Verb
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id, started_text
@@ -24,12 +24,12 @@ def create(runner: ChangeRunner) -> None:
     runner.report_done(Verb.CREATE, reply, text, array=args.name)
 
 
-def _confirm(runner: ChangeRunner, refusal: Reason) -> None:
+def _confirm(runner: ChangeRunner, refusal: Refusal) -> None:
     """Ask "Continue creating array?", as mdadm does. Raise RefusedError unless the user agrees."""
     answer = runner.output.ask(refusal.cause, "Continue creating array? ")
     if not answer:
         text = "no answer; add --run to create it anyway" if answer is None else "create aborted."
-        raise RefusedError(Verb.CREATE, Reason(refusal.code, text))
+        raise RefusedError(Verb.CREATE, Refusal(refusal.code, text))
 
 
 def create_args(command: Command) -> CreateArgs:

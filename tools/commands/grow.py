@@ -5,7 +5,7 @@ import os
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import GrowArgs, Verb
 from mdcluster.core.model.cures import Cure, mdcadm, size_option
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
@@ -23,7 +23,7 @@ def grow(runner: ChangeRunner) -> None:
     undo = _confirm_shrink(runner, args)
     reply = runner.send(Verb.GROW, args)
     if undo:  # Only refusals arrive with their cures, which the layout needs.
-        reply = reply._replace(text=Reason("", reply.text, cures=(undo,)))
+        reply = reply._replace(text=Refusal("", reply.text, cures=(undo,)))
     device = array_path(args.array)
     text = f"raid_disks for {device} set to {args.raid_disks}"
     action = f"give {device} {args.raid_disks} raid devices"
@@ -54,7 +54,7 @@ def _confirm_shrink(runner: ChangeRunner, args: GrowArgs) -> Cure | None:
     )
     lacks_unit = runner.command.options["size"].isdigit()
     if lacks_unit and not args.force and not runner.output.ask(warning, "Shrink the array? "):
-        raise RefusedError(Verb.GROW, Reason(Code.NEEDS_CONFIRMATION, "the size is unchanged"))
+        raise RefusedError(Verb.GROW, Refusal(Code.NEEDS_CONFIRMATION, "the size is unchanged"))
     return mdcadm("--grow", array.name, f"--size={size_option(array.size_sectors)}")
 
 
@@ -92,7 +92,7 @@ def _set_bitmap(runner: ChangeRunner, given: dict[str, str]) -> None:
     chunk = values.bitmap_chunk_sectors(size) if size else None
     if kind and (array.bitmap is None) == (kind == "none"):
         found = "no bitmap found" if array.bitmap is None else "bitmap already present"
-        raise RefusedError(Verb.GROW, Reason(Code.CONFLICT, f"{found} on {device}"))
+        raise RefusedError(Verb.GROW, Refusal(Code.CONFLICT, f"{found} on {device}"))
     args = GrowArgs(new_proposal_id(), array.name, bitmap=kind, bitmap_chunk_sectors=chunk)
     now = f"internal, with chunks of {chunk // 2}K" if chunk else kind
     text, action = f"bitmap of {device} set to {now}", f"set the bitmap of {device} to {now}"

@@ -6,7 +6,7 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.json_records import from_json
 from mdcluster.control.protocol import Reply
 from mdcluster.control.verbs import ManageArgs, ManageResult, MemberStep, Verb
-from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.actions import ACTIONS, ACTIONS_BY_VERB
 from mdcluster.tools.cli.command import Command, Step
@@ -89,7 +89,7 @@ def _change_members(runner: ChangeRunner, array: str) -> None:
         report(reply)
 
 
-def _confirm_add(runner: ChangeRunner, args: ManageArgs, refusal: Reason) -> bool:
+def _confirm_add(runner: ChangeRunner, args: ManageArgs, refusal: Refusal) -> bool:
     only_adds = all(step.verb in (Verb.ADD, Verb.ATTACH) for step in args.steps)
     may_ask = os.isatty(0) and not (runner.dry_run or runner.command.has("json"))
     if refusal.code != Code.NEEDS_CONFIRMATION or not (only_adds and may_ask):

@@ -11,7 +11,7 @@ from mdcluster.config.clusterips import NodeLine, did_you_mean, render_line
 from mdcluster.control.provision import ConfigFile, Op, SetupError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.core.model.cures import mdcadm, run_first
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.tools.setup import choices, files, steps
 from mdcluster.tools.setup.cures import add_cures, offers_of
 from mdcluster.tools.setup.hosts import (
@@ -157,10 +157,10 @@ def _refuse_if_failover_needs(status: ClusterStatus | None, name: str) -> None:
         if info.candidates == (name,):
             cause = f"{name} is the only candidate for the failover of {info.name}"
             hint = run_first("--failover", info.name, "--candidates=")
-            raise SetupError(Reason(Code.CONFLICT, cause, hint))
+            raise SetupError(Refusal(Code.CONFLICT, cause, hint))
         if info.owner == name:
             cause = f"{name} runs the failover of {info.name}"
-            raise SetupError(Reason(Code.CONFLICT, cause, run_first("--drain", name)))
+            raise SetupError(Refusal(Code.CONFLICT, cause, run_first("--drain", name)))
 
 
 def _removal_steps(

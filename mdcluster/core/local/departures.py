@@ -48,7 +48,7 @@ from mdcluster.core.model.cures import Hint, mdcadm, start_arguments
 from mdcluster.core.model.foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import ARRAYS_MAX, ARRAYS_PER_MESSAGE_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.model.reasons import Code, ReplyState, reason_of
+from mdcluster.core.model.reasons import Code, ReplyState, as_refusal
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules.copies import overwritten
 from mdcluster.core.rules.data_loss import is_dispensable
@@ -225,7 +225,7 @@ class Departures:
         # A refusal may also mean that this is the last good member, unknown to this node so far.
         by_policy = self._env.config.local_fault == "leave" and survives_without(newest, device)
         stays = kind in (FailureKind.UNREACHABLE, FailureKind.REFUSED) and not by_policy
-        if reason_of(refusal).code == Code.LEAVE_ARRAY and not stays:
+        if as_refusal(refusal).code == Code.LEAVE_ARRAY and not stays:
             self.leave(array, refusal)
         elif survives_without(state, device):
             self._env.set_timer_in(retry_timer, self._env.timing.retry_max_ms)

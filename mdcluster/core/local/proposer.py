@@ -22,7 +22,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cures import from_wire
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, NodeId
-from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 
 TIMER = "ask"  # the key of the timer that resends a proposal
 PROPOSALS_MAX = 256
@@ -93,7 +93,7 @@ class Proposer:
             return
         if len(self.pending) >= PROPOSALS_MAX:
             text = f"{PROPOSALS_MAX} changes are already queued on this node; try again later"
-            self._env.emit(ClientReply(proposal, ReplyState.REFUSED, Reason(Code.BUSY, text)))
+            self._env.emit(ClientReply(proposal, ReplyState.REFUSED, Refusal(Code.BUSY, text)))
             return
         self._add(proposal, PendingProposal(changes, force, self._env.now_ms, None, dry_run))
 
@@ -102,7 +102,7 @@ class Proposer:
         for proposal, pending in list(self.pending.items()):
             start = pending.changes[-1]
             if isinstance(start, StartArray) and start.exclusive and start.array == stop.array:
-                why = Reason(Code.OUTCOME_UNKNOWN, "cancelled by --deactivate or --stop")
+                why = Refusal(Code.OUTCOME_UNKNOWN, "cancelled by --deactivate or --stop")
                 self._finish(proposal, ReplyState.REFUSED, why)
 
     def fail_starts(self, array: str, cause: str) -> None:
@@ -110,7 +110,7 @@ class Proposer:
         for proposal, pending in list(self.pending.items()):
             start = pending.changes[-1]
             if isinstance(start, StartArray) and start.array == array and pending.sent:
-                self._finish(proposal, ReplyState.REFUSED, Reason(Code.OUTCOME_UNKNOWN, cause))
+                self._finish(proposal, ReplyState.REFUSED, Refusal(Code.OUTCOME_UNKNOWN, cause))
 
     def _add(self, proposal: str, pending: PendingProposal) -> None:
         self.pending[proposal] = pending
@@ -136,7 +136,7 @@ class Proposer:
             self._env.send(writer, self._build_message(proposal, pending))
         elif self._has_timed_out(pending):
             text = f"no writer: {self._why_no_writer()}"
-            why = Reason(Code.NO_WRITER, text, refusal_texts.NOTHING_CHANGED)
+            why = Refusal(Code.NO_WRITER, text, refusal_texts.NOTHING_CHANGED)
             self._finish(proposal, ReplyState.REFUSED, why)
             return
         else:
@@ -177,7 +177,7 @@ class Proposer:
             why = refusal_texts.parse_refusal(msg.code, msg.text, from_wire(msg.cures))
             if _may_commit_later(self.pending[msg.proposal], msg.term):
                 cause = f"the writer changed during the request, and the new one says: {why}"
-                why = Reason(Code.OUTCOME_UNKNOWN, cause, "the array may still appear later")
+                why = Refusal(Code.OUTCOME_UNKNOWN, cause, "the array may still appear later")
             self._finish(msg.proposal, ReplyState.REFUSED, why)
         else:
             self._finish(msg.proposal, ReplyState.DONE, msg.text)

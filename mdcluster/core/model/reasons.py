@@ -41,7 +41,7 @@ class Code(StrEnum):
     FAILED = "failed"
 
 
-class Reason(str):
+class Refusal(str):
     """A refusal text of the form "cause; hint" that also carries a reason code and cures.
 
     String operations return a plain `str`. Use `prefixed` to add context and keep the code.
@@ -65,12 +65,12 @@ class Reason(str):
         return type(self), (self.code, self.cause, str(self.hint), self.cures)
 
 
-def reason_of(text: str, default: Code = Code.FAILED) -> Reason:
-    return text if isinstance(text, Reason) else Reason(default, text)
+def as_refusal(text: str, default: Code = Code.FAILED) -> Refusal:
+    return text if isinstance(text, Refusal) else Refusal(default, text)
 
 
 def prefixed(context: str, text: str) -> str:
     """Return "context: text", with the code of `text` if it has one."""
-    if isinstance(text, Reason):
-        return Reason(text.code, Hint(context, ": ", text.given_cause), text.hint, text.cures)
+    if isinstance(text, Refusal):
+        return Refusal(text.code, Hint(context, ": ", text.given_cause), text.hint, text.cures)
     return Hint(context, ": ", text) if cures_of(text) else f"{context}: {text}"

@@ -13,7 +13,7 @@ from mdcluster.core.model.changes import AdoptArray, ArrayChange, ReleaseArray
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.ids import ARRAYS_MAX, Incarnation, NodeId
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.data_loss import loss_warning
 from mdcluster.core.rules.geometry import has_redundancy, needs_sync
 from mdcluster.core.rules.hints import restore_mirror_hint, wait_for_sync_hint
@@ -31,7 +31,7 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
     state, known = change.state, tuple(others)
     problems = validate(state)
     if problems or state.uuid != change.array or len(change.paths) != len(state.members):
-        return Reason(
+        return Refusal(
             Code.INVALID,
             f"cannot adopt the array: {'; '.join(problems) or 'the request is inconsistent'}",
         )
@@ -39,26 +39,26 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
     slots = set(state.slots) - ({ADOPTED_BITMAP_SLOT} if change.clustered else set())
     was_in_cluster = state.running or slots or state.sync or state.released or not state.active
     if was_in_cluster or state.old_size_sectors is not None:
-        return Reason(Code.INVALID, f"{name}: the request does not describe a plain md array")
+        return Refusal(Code.INVALID, f"{name}: the request does not describe a plain md array")
     if not 0 <= change.events < EVENT_COUNT_MAX:
-        return Reason(Code.INVALID, f"{name}: its event count {change.events} is implausible")
+        return Refusal(Code.INVALID, f"{name}: its event count {change.events} is implausible")
     if len(known) >= ARRAYS_MAX:
-        return Reason(
+        return Refusal(
             Code.LIMIT,
             f"{name}: the cluster already has {len(known)} arrays; the limit is {ARRAYS_MAX}",
         )
     for other in known:
         if other.uuid == state.uuid:
-            return Reason(Code.CONFLICT, f"{name}: an array with UUID {state.uuid} already exists")
+            return Refusal(Code.CONFLICT, f"{name}: an array with UUID {state.uuid} already exists")
         if state.name in (other.name, other.snapshot and other.snapshot.name):
-            return Reason(
+            return Refusal(
                 Code.CONFLICT,
                 f"{name}: the name is taken by another array of this cluster; choose one with "
                 "--name",
             )
         for member, path in zip(state.members, change.paths, strict=True):
             if other.member(member.device):
-                return Reason(
+                return Refusal(
                     Code.CONFLICT, f"{name}: {path} is already a member of array {other.name}"
                 )
     return ""
@@ -75,7 +75,7 @@ def release_array(state: ArrayState, force: bool) -> ArrayState | str:
         due = needs_sync(replace(state, slots=()))
     syncing = state.sync is not None and state.sync.kind not in SCRUB_KINDS
     if kind := state.sync.kind if state.sync is not None and syncing else due:
-        return Reason(
+        return Refusal(
             Code.BUSY,
             f"{refused}: its members may differ until the pending {sync_label(kind)} finishes",
             wait_for_sync_hint(state),
@@ -88,7 +88,7 @@ def release_array(state: ArrayState, force: bool) -> ArrayState | str:
         objections[lost] = "overwrite those sectors"
     if objections and not force:
         hint = Hint(*(Hint(cure, ", ") for cure in objections.values()), "or use --force")
-        return Reason(Code.NEEDS_FORCE, f"{refused}: {', and '.join(objections)}", hint)
+        return Refusal(Code.NEEDS_FORCE, f"{refused}: {', and '.join(objections)}", hint)
     return replace(
         state,
         suspect_ranges=(),

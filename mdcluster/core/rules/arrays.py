@@ -40,7 +40,7 @@ from mdcluster.core.model.ids import (
     DeviceId,
     Incarnation,
 )
-from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, prefixed
 from mdcluster.core.rules import re_add, site_loss, site_placement, snapshots
 from mdcluster.core.rules.adoption import adoption_problem, release_array, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, trust_bitmap
@@ -120,13 +120,13 @@ def apply_change(
     elif isinstance(change, changes.AdoptArray):
         result = _adopt(state, change, context)
     elif state is None:
-        result = Reason(
+        result = Refusal(
             Code.NOT_FOUND, f"there is no array with UUID {change.array} in this cluster"
         )
     elif why := release_refusal(state, change) or _paused_or_readonly_refusal(state, change):
         result = why
     elif state.sync_only and unowned.needs_stopped_array(change):
-        result = Reason(Code.BUSY, f"{state.name} is being synced without an owner; try again")
+        result = Refusal(Code.BUSY, f"{state.name} is being synced without an owner; try again")
     else:
         refusal = snapshots.snapshot_refusal(state, change, force)
         # Some changes interrupt an automatic repair. Outside a dry run, it has already stopped.
@@ -212,7 +212,7 @@ def _restore_superblocks(
     state: ArrayState, change: changes.RestoreSuperblocks, context: _ChangeContext
 ) -> ArrayState | str:
     if state.running:
-        return Reason(
+        return Refusal(
             Code.CONFLICT, f"{state.name} is running", run_first(*stop_arguments(state.name))
         )
     for named in change.members:
@@ -254,11 +254,11 @@ def _set_readonly(
             return Hint(f"{state.name} is stopped; start it with ", mdcadm(*start, "--readonly"))
         return Hint(f"{state.name} is stopped; ", run_first(*start))
     if change.on and state.old_size_sectors is not None:
-        return Reason(
+        return Refusal(
             Code.BUSY, f"{state.name}: a resize has not reached every node yet; try again"
         )
     if change.on and is_resyncing_dead_nodes(state):
-        return Reason(
+        return Refusal(
             Code.BUSY, f"{state.name}: cannot be made read-only now: {_BITMAP_RESYNC_REFUSAL}"
         )
     return replace(state, readonly=change.on)
@@ -270,7 +270,7 @@ def _set_paused(
     if change.on == (state.paused_since_s > 0):
         return state
     if change.on and is_resyncing_dead_nodes(state):
-        return Reason(Code.BUSY, f"{state.name}: cannot be paused now: {_BITMAP_RESYNC_REFUSAL}")
+        return Refusal(Code.BUSY, f"{state.name}: cannot be paused now: {_BITMAP_RESYNC_REFUSAL}")
     return replace(state, paused_since_s=max(change.now_s, 1) if change.on else 0)
 
 
@@ -298,7 +298,7 @@ def _with_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayStat
     if not state.is_started_on(incarnation.node):
         return f"{state.name}: {incarnation.node} cannot join a stopped array"
     if state.slot_of(incarnation) is not None and _rejoin_awaits_resync(state):
-        return Reason(
+        return Refusal(
             Code.BUSY,
             f"{state.name}: {incarnation.node} cannot rejoin until its previous bitmap has been "
             "resynced",
@@ -311,7 +311,7 @@ def _with_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayStat
     )
     free = unused_slot_indexes(state)
     if not free or len(state.running) >= NODES_MAX:
-        return Reason(
+        return Refusal(
             Code.LIMIT,
             f"{state.name}: no bitmap slot is free for {incarnation.node}: all {_slots_max(state)} "
             "are in use or awaiting a resync",
@@ -481,7 +481,7 @@ def _fail_member(
     if change.bad_sectors and Feature.BAD_SECTORS.exists_at(context.level):
         member = bad_sectors.with_bad_sectors(state, member, change.bad_sectors)
     if not survives_without(state, change.device):
-        return Reason(
+        return Refusal(
             Code.LAST_COPY,
             f"{state.name}: cannot set {change.device} faulty: it has the last copy in sync "
             "of some data",
@@ -569,7 +569,7 @@ def _add(state: ArrayState, change: changes.AddMember, context: _ChangeContext) 
         why = already_member_hint(state, present, new.path)
         return prefixed(f"{state.name}: cannot add the device", why)
     if len(state.members) >= MEMBERS_MAX:
-        return Reason(
+        return Refusal(
             Code.LIMIT,
             f"{state.name}: cannot add {new.path}: the array has the maximum of {MEMBERS_MAX} "
             "members",
@@ -604,16 +604,16 @@ def _re_add(
     refused = f"{state.name}: --re-add of {change.path or change.device} is not possible"
     if member is None:
         hint = Hint("run ", mdcadm(state.name, "--add", change.path or DEVICE))
-        return Reason(Code.NOT_FOUND, f"{refused}: it is not a member", hint)
+        return Refusal(Code.NOT_FOUND, f"{refused}: it is not a member", hint)
     if former is not None and len(state.members) >= MEMBERS_MAX:
         cause = f"{refused}: the array has {MEMBERS_MAX} members"
-        return Reason(Code.LIMIT, cause, run_first(state.name, "--remove", DEVICE))
+        return Refusal(Code.LIMIT, cause, run_first(state.name, "--remove", DEVICE))
     if member.state is not MemberState.FAULTY:
         return f"{refused}: it is already {member.state.label}"
     if change.automatic and not _is_failed_by_io_error(state, change.device):
-        return Reason(Code.CONFLICT, f"{refused} automatically: an administrator took it out")
+        return Refusal(Code.CONFLICT, f"{refused} automatically: an administrator took it out")
     if _in_bitmap_resync(state):
-        return Reason(Code.BUSY, f"{refused} now: {_BITMAP_RESYNC_REFUSAL}")
+        return Refusal(Code.BUSY, f"{refused} now: {_BITMAP_RESYNC_REFUSAL}")
     if state.snapshot is not None and state.is_snapshot_member(change.device):
         return _start_recovery(replace(state, snapshot=None), member, state.snapshot.role)
     role = re_add.role_for_re_add(state, member, refused)
@@ -654,9 +654,9 @@ def _replace(
         and not context.force
         and (why := site_placement.site_conflict(state, new))
     ):
-        return Reason(Code.NEEDS_FORCE, f"{state.name}: {why}", "use --force to replace it anyway")
+        return Refusal(Code.NEEDS_FORCE, f"{state.name}: {why}", "use --force to replace it anyway")
     if _in_bitmap_resync(state):
-        return Reason(
+        return Refusal(
             Code.BUSY, f"{state.name}: cannot replace {change.device} now: {_BITMAP_RESYNC_REFUSAL}"
         )
     return state if new in state.members else _start_recovery(state, new, new.role)
@@ -686,7 +686,7 @@ def is_resyncing_dead_nodes(state: ArrayState) -> bool:
 
 
 def _no_such_device(state: ArrayState, device: DeviceId, verb: str) -> str:
-    return Reason(
+    return Refusal(
         Code.NOT_FOUND, f"{state.name}: cannot {verb} {device}: No such device in this array"
     )
 

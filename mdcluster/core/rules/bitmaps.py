@@ -13,7 +13,7 @@ from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.changes import SetBitmap
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.geometry import bitmap_pages_needed, needs_sync
 from mdcluster.core.rules.hints import wait_for_sync_hint
 from mdcluster.core.rules.statecheck import bitmap_problem
@@ -31,7 +31,7 @@ def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
         return state
     if kind := state.sync.kind if state.sync else needs_sync(state):
         cause = f"cannot change the bitmap of {state.name} during a {sync_label(kind)}"
-        return Reason(Code.BUSY, cause, wait_for_sync_hint(state))
+        return Refusal(Code.BUSY, cause, wait_for_sync_hint(state))
     return replace(state, bitmap=BitmapMode.PENDING if change.on else BitmapMode.NONE)
 
 
@@ -40,7 +40,7 @@ def _why_chunk_cannot_change(state: ArrayState, change: SetBitmap) -> str:
         return ""
     cause = f"the bitmap chunk of {state.name} can change only as its bitmap is added"
     cure = mdcadm("--grow", state.name, f"--bitmap-chunk={change.chunk_sectors // 2}K")
-    return Reason(Code.CONFLICT, cause, Hint("to replace the bitmap, run ", cure))
+    return Refusal(Code.CONFLICT, cause, Hint("to replace the bitmap, run ", cure))
 
 
 def _chunk_problem(state: ArrayState) -> str:

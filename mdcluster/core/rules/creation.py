@@ -7,7 +7,7 @@ from mdcluster.core.model.array import ArrayState, BitmapMode, Member, MemberSta
 from mdcluster.core.model.changes import CreateArray, NewMember
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ARRAYS_MAX, MEMBERS_MAX, DeviceId
-from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, prefixed
 from mdcluster.core.rules.copies.erasing import protection
 from mdcluster.core.rules.geometry import bitmap_pages_needed, has_redundancy, mirror_sets
 from mdcluster.core.rules.hints import destroy_hint
@@ -80,7 +80,7 @@ def _creation_problems(
     if problem := problem or _geometry_problem(change, force):
         yield prefixed(name, problem)
     if len(others) >= ARRAYS_MAX:
-        yield Reason(
+        yield Refusal(
             Code.LIMIT,
             f"{name}: the cluster already has {len(others)} arrays; the limit is {ARRAYS_MAX}",
         )
@@ -94,11 +94,11 @@ def _creation_problems(
 def name_conflict(name: str, others: Iterable[ArrayState]) -> str:
     others = tuple(others)
     if any(other.snapshot and other.snapshot.name == name for other in others):
-        return Reason(Code.CONFLICT, "the name is taken by a snapshot", "choose another")
+        return Refusal(Code.CONFLICT, "the name is taken by a snapshot", "choose another")
     owner = next((other for other in others if other.name == name), None)
     if owner is None:
         return ""
-    return Reason(
+    return Refusal(
         Code.CONFLICT,
         Hint("the name is taken by another array of this cluster", _stopped_array_hint(owner)),
     )
@@ -122,7 +122,7 @@ def _geometry_problem(change: CreateArray, force: bool) -> str:
     if problem := shape or bitmap_problem(change.bitmap_chunk_sectors):
         return problem
     if change.raid_disks == 1 and not force:
-        return Reason(
+        return Refusal(
             Code.NEEDS_FORCE, "1 is an unusual number of raid devices; use --force if you mean it"
         )
     if not 0 < change.size_sectors <= SECTORS_MAX:
@@ -137,7 +137,7 @@ def _geometry_problem(change: CreateArray, force: bool) -> str:
 
 def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Iterator[str]:
     if len(change.members) > MEMBERS_MAX:
-        yield Reason(
+        yield Refusal(
             Code.LIMIT,
             f"{len(change.members)} devices given; an array can have at most {MEMBERS_MAX}",
         )

@@ -12,7 +12,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import AddRunningNode, Change, SetExclusive, StartArray
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.placement import mark_stopped_on
 
 OWNERS_MAX = 2
@@ -23,9 +23,9 @@ def is_activation(change: Change, state: object) -> TypeGuard[StartArray]:
     return exclusive and isinstance(change, StartArray) and change.node is not None
 
 
-def not_exclusive_refusal(name: str) -> Reason:
+def not_exclusive_refusal(name: str) -> Refusal:
     hint = run_first("--exclusive", name)
-    return Reason(Code.CONFLICT, f"{name} is not an exclusive array", hint)
+    return Refusal(Code.CONFLICT, f"{name} is not an exclusive array", hint)
 
 
 def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId], str]) -> str:
@@ -37,13 +37,13 @@ def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId],
         return not_exclusive_refusal(state.name) if wanted else ""
     if isinstance(change, AddRunningNode) or change.node is None:
         hint = Hint("run ", mdcadm("--activate", state.name), " on the node that is to use it")
-        return Reason(Code.CONFLICT, f"{state.name} is exclusive", hint)
+        return Refusal(Code.CONFLICT, f"{state.name} is exclusive", hint)
     owners = [incarnation.node for incarnation in state.running if incarnation.node != change.node]
     if len(owners) < (OWNERS_MAX if change.migrate else 1):
         return ""
     names = " and ".join(sorted(map(name_of, owners)))
     hint = run_first("--deactivate", state.name, node=name_of(owners[-1]))
-    return Reason(Code.CONFLICT, f"{state.name} is exclusive and active on {names}", hint)
+    return Refusal(Code.CONFLICT, f"{state.name} is exclusive and active on {names}", hint)
 
 
 def nodes_to_stop(state: object, change: Change) -> tuple[Incarnation, ...]:

@@ -13,7 +13,7 @@ from mdcluster.core.model.changes import AdoptArray
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.cures import run_first, stop_arguments
 from mdcluster.core.model.ids import ZERO_VERSION
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.snapshots import snapshot_conflict
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, validate
 
@@ -101,17 +101,17 @@ def keep_other_half(
     half, refused = change.state, f"cannot keep the other half of {state.name}"
     if state.active or state.running:
         cause = f"{refused} while the array is started"
-        return Reason(Code.BUSY, cause, run_first(*stop_arguments(state.name)))
+        return Refusal(Code.BUSY, cause, run_first(*stop_arguments(state.name)))
     if state.snapshot is not None:
         return snapshot_conflict(state.snapshot)
     fits = half.uuid == state.uuid and len(change.paths) == len(half.members)
     if state.released or not fits or validate(half) or half != state_of_half(half, half.in_sync):
-        return Reason(Code.INVALID, f"{refused}: the request does not describe one")
+        return Refusal(Code.INVALID, f"{refused}: the request does not describe one")
     if all(half.member(member.device) for member in state.in_sync):
-        return Reason(Code.CONFLICT, f"{refused}: the array already consists of those members")
+        return Refusal(Code.CONFLICT, f"{refused}: the array already consists of those members")
     for other in others:
         if taken := next((m.device for m in half.members if other.member(m.device)), None):
-            return Reason(Code.CONFLICT, f"{refused}: {taken} is a member of {other.name}")
+            return Refusal(Code.CONFLICT, f"{refused}: {taken} is a member of {other.name}")
     return replace(
         half,
         name=state.name,

@@ -18,7 +18,7 @@ from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CommitVersion, DeviceId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies import returns
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.geometry import needs_sync, ordered_mirror_sets, vacant_roles
@@ -74,10 +74,10 @@ def is_covered_by_bitmaps(state: ArrayState, member: Member) -> bool:
     return state.level == 1 or state.degraded == 1
 
 
-def full_recovery_refusal(state: ArrayState, device: DeviceId, cause: str) -> Reason:
+def full_recovery_refusal(state: ArrayState, device: DeviceId, cause: str) -> Refusal:
     remove = ("--remove", device) if state.member(device) else ()
     cure = mdcadm(state.name, *remove, "--add", DEVICE)
-    return Reason(Code.CONFLICT, cause, Hint("for a full recovery, run ", cure))
+    return Refusal(Code.CONFLICT, cause, Hint("for a full recovery, run ", cure))
 
 
 def role_for_re_add(state: ArrayState, member: Member, refused: str) -> int | str:
@@ -86,11 +86,11 @@ def role_for_re_add(state: ArrayState, member: Member, refused: str) -> int | st
     if isinstance(verdict, returns.NoReturn):
         return full_recovery_refusal(state, member.device, f"{refused}: {verdict.value}")
     if why := unfenced_problem(state, member.device):
-        return Reason(Code.BUSY, f"{refused} now: {why}")
+        return Refusal(Code.BUSY, f"{refused} now: {why}")
     if verdict is returns.Return.AS_SPARE:
         return -1
     if member.unverified and must_compact_roles(state):
-        return Reason(Code.BUSY, f"{refused} now: the roles are being renumbered; try again")
+        return Refusal(Code.BUSY, f"{refused} now: the roles are being renumbered; try again")
     if member.last_role >= 0:
         return member.last_role
     later_roles = (role for role in vacant if member.unverified and _has_earlier_copy(state, role))

@@ -11,14 +11,14 @@ from dataclasses import replace
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import ReplaceMember
 from mdcluster.core.model.cures import DEVICE, Hint, run_first
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 
 
 def replacement_for(state: ArrayState, change: ReplaceMember) -> Member | str:
     refused = f"{state.name}: cannot replace {change.device}"
     old = state.member(change.device)
     if old is None:
-        return Reason(Code.NOT_FOUND, f"{refused}: No such device in this array")
+        return Refusal(Code.NOT_FOUND, f"{refused}: No such device in this array")
     if old.state is not MemberState.IN_SYNC:
         return f"{refused}: it is {old.state}, only a member in sync can be replaced"
     present = _replacement_at(state, old.role)

@@ -17,7 +17,7 @@ from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, MemberSt
 from mdcluster.core.model.changes import SetRaidDisks, SetSize
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, run_first
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, prefixed
 from mdcluster.core.rules.geometry import (
     SLOT_HEADER_BITS,
     growth_resync_start,
@@ -55,13 +55,13 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
     if problem := level_problem(state.level, state.layout, state.chunk_sectors, wanted):
         return problem
     if wanted == 1 and not force:
-        return Reason(
+        return Refusal(
             Code.NEEDS_FORCE, "1 is an unusual number of raid devices; use --force if you mean it"
         )
     if state.sync is not None:
         return _sync_running_refusal(state)
     if new := ", ".join(m.device for m in state.members if m.replacement):
-        return Reason(Code.BUSY, f"a member is being replaced by {new}", wait_for_sync_hint(state))
+        return Refusal(Code.BUSY, f"a member is being replaced by {new}", wait_for_sync_hint(state))
     faulty = [m.device for m in state.members if m.state is MemberState.FAULTY]
     if faulty:
         return Hint(f"{', '.join(faulty)} is faulty; ", run_first(state.name, "--remove", "failed"))
@@ -76,7 +76,7 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
 def _sync_running_refusal(state: ArrayState) -> str:
     assert state.sync is not None
     doing = "compared" if state.sync.kind in SCRUB_KINDS else "copied"
-    return Reason(Code.BUSY, f"members are being {doing}", run_first("--wait", state.name))
+    return Refusal(Code.BUSY, f"members are being {doing}", run_first("--wait", state.name))
 
 
 def set_size(state: ArrayState, change: SetSize) -> ArrayState | str:
@@ -105,12 +105,12 @@ def _size_problem(state: ArrayState, size: int) -> str:
     if state.sync is not None:
         return _sync_running_refusal(state)
     if (due := needs_sync(state)) is not None:
-        return Reason(Code.BUSY, f"a {sync_label(due)} is pending", wait_for_sync_hint(state))
+        return Refusal(Code.BUSY, f"a {sync_label(due)} is pending", wait_for_sync_hint(state))
     if state.old_size_sectors is not None:
-        return Reason(Code.BUSY, "the previous resize has not reached every node yet; try again")
+        return Refusal(Code.BUSY, "the previous resize has not reached every node yet; try again")
     unit_sectors = state.chunk_sectors or 8
     if not unit_sectors <= size <= SECTORS_MAX or size % unit_sectors:
-        return Reason(
+        return Refusal(
             Code.INVALID,
             f"the size is out of range (minimum {unit_sectors // 2}K) "
             f"or not a multiple of {unit_sectors // 2}K",
@@ -125,14 +125,14 @@ def _size_problem(state: ArrayState, size: int) -> str:
         if least.role < 0:
             cure = mdcadm(state.name, "--remove", *(m.device for m in small))
             hint = Hint(f"it is {least.state.label}, so first run ", cure)
-        return Reason(Code.CONFLICT, cause, hint)
+        return Refusal(Code.CONFLICT, cause, hint)
     limit = size_limit_sectors(state, header_bits=SLOT_HEADER_BITS)
     if size > limit:
         chunk_kib = state.bitmap_chunk_sectors // 2
         cause = f"the bitmaps cover at most {limit // 2}K (bitmap chunk {chunk_kib}K)"
         needed_kib = chunk_kib << ((size - 1) // max(limit, 1)).bit_length()
         hint = run_first("--grow", state.name, f"--bitmap-chunk={needed_kib}K")
-        return Reason(Code.LIMIT, cause, hint)
+        return Refusal(Code.LIMIT, cause, hint)
     return ""
 
 

@@ -10,7 +10,7 @@ from itertools import chain, zip_longest
 
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.changes import CreateArray, NewMember, SetSites
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.geometry import mirror_sets
 
 
@@ -66,7 +66,7 @@ def placement_problem(change: CreateArray) -> str:
         return ""
     if len(sites) == 1:
         cause = f"all its devices are at site {sites[0]}, and would be lost with it"
-        return Reason(Code.NEEDS_FORCE, cause, "use --force if you mean it")
+        return Refusal(Code.NEEDS_FORCE, cause, "use --force if you mean it")
     if _survives_any_site(change, active):
         return ""
     by_site = ([m for m in active if m.site == site] for site in sites)
@@ -75,7 +75,7 @@ def placement_problem(change: CreateArray) -> str:
     if _survives_any_site(change, in_turn):
         hint = f"list the devices in this order: {' '.join(m.path for m in in_turn)}"
     cause = "some data would have all its copies at one site"
-    return Reason(Code.NEEDS_FORCE, cause, f"{hint}; or use --force")
+    return Refusal(Code.NEEDS_FORCE, cause, f"{hint}; or use --force")
 
 
 def _survives_any_site(change: CreateArray, by_role: list[NewMember]) -> bool:

@@ -13,7 +13,7 @@ from mdcluster.core.model.array import ArrayState, BitmapMode, MemberState, Snap
 from mdcluster.core.model.cures import NODE, Hint, run_first
 from mdcluster.core.model.ids import NODES_MAX, ArrayId
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, prefixed
 from mdcluster.core.rules.copies.records import trusted_number
 from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import needs_sync, vacant_roles
@@ -25,7 +25,7 @@ from mdcluster.core.rules.hints import (
 )
 from mdcluster.core.rules.statecheck import name_problem
 
-_NO_SUCH_SNAPSHOT = Reason(Code.NOT_FOUND, "the snapshot no longer exists")
+_NO_SUCH_SNAPSHOT = Refusal(Code.NOT_FOUND, "the snapshot no longer exists")
 
 
 def new_snapshot(
@@ -33,48 +33,48 @@ def new_snapshot(
 ) -> Snapshot | str:
     member, context = state.member(change.device), f"cannot split {state.name}"
     if problem := name_problem(change.name):
-        return prefixed(context, Reason(Code.INVALID, problem))
+        return prefixed(context, Refusal(Code.INVALID, problem))
     if problem := _why_not_split(state) or name_conflict(change.name, (state, *others)):
         return prefixed(context, problem)
     if member is None or member.state is not MemberState.IN_SYNC:
         return f"{context}: {change.device} is not an active member; name one that is in sync"
     if state.scrub and state.scrub.is_open and state.scrub.trusts(member.number):
         cause = f"{context}: an unfinished repair needs the data of {change.device}"
-        return Reason(Code.BUSY, cause, wait_for_sync_hint(state))
+        return Refusal(Code.BUSY, cause, wait_for_sync_hint(state))
     if member.number == trusted_number(state):
         cause = f"{context}: {change.device} is trusted, and the other members may be damaged"
         repair = run_first("--action=repair", f"--trust={change.device}", state.name)
-        return Reason(Code.CONFLICT, cause, repair)
+        return Refusal(Code.CONFLICT, cause, repair)
     if state.raid_disks == 2 and not force:
         cause = f"{context}: it would have no redundancy until the rejoin is complete"
         hint = Hint("add a third mirror with ", add_mirror_command(state), ", or use --force")
-        return Reason(Code.NEEDS_FORCE, cause, hint)
+        return Refusal(Code.NEEDS_FORCE, cause, hint)
     return Snapshot(change.snapshot, change.name, member.device, member.role, change.now_s)
 
 
 def _why_not_split(state: ArrayState) -> str:
     if state.level != 1:
-        return Reason(Code.INVALID, "only a member of a raid1 holds a complete copy")
+        return Refusal(Code.INVALID, "only a member of a raid1 holds a complete copy")
     if state.snapshot is not None:
         return snapshot_conflict(state.snapshot)
     if kind := state.sync.kind if state.sync else needs_sync(state):
-        return Reason(Code.BUSY, f"a {sync_label(kind)} is unfinished", wait_for_sync_hint(state))
+        return Refusal(Code.BUSY, f"a {sync_label(kind)} is unfinished", wait_for_sync_hint(state))
     if state.degraded:
-        return Reason(Code.CONFLICT, "it is degraded", Hint("first ", restore_mirror_hint(state)))
+        return Refusal(Code.CONFLICT, "it is degraded", Hint("first ", restore_mirror_hint(state)))
     if state.raid_disks == 1:
-        return Reason(
+        return Refusal(
             Code.LAST_COPY, "it has only one member", Hint("run ", add_mirror_command(state))
         )
     if not state.trusts_bitmap:
-        return Reason(
+        return Refusal(
             Code.CONFLICT, "it has no bitmap", run_first("--grow", state.name, "--bitmap=internal")
         )
     return ""
 
 
-def snapshot_conflict(snapshot: Snapshot) -> Reason:
+def snapshot_conflict(snapshot: Snapshot) -> Refusal:
     cause = f"{snapshot.device} is split off as snapshot {snapshot.name}"
-    return Reason(Code.CONFLICT, cause, end_snapshot_hint(snapshot))
+    return Refusal(Code.CONFLICT, cause, end_snapshot_hint(snapshot))
 
 
 def snapshot_refusal(state: ArrayState, change: changes.ArrayChange, force: bool) -> str:
@@ -100,7 +100,7 @@ def _snapshot_end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
         return _NO_SUCH_SNAPSHOT
     if snapshot.readers and not force:
         hint = run_first("--stop", snapshot.name, node=NODE)
-        return Reason(Code.BUSY, f"snapshot {snapshot.name} is in use", hint)
+        return Refusal(Code.BUSY, f"snapshot {snapshot.name} is in use", hint)
     return ""
 
 
@@ -123,12 +123,12 @@ def set_snapshot_reader(state: ArrayState, change: changes.SetSnapshotReader) ->
         return _NO_SUCH_SNAPSHOT if change.on else state
     if change.on and not snapshot.ready:
         cause = f"not every node has confirmed the split of {snapshot.name}"
-        return Reason(Code.BUSY, cause, "see mdcadm --why, and try again")
+        return Refusal(Code.BUSY, cause, "see mdcadm --why, and try again")
     if change.on == (change.node in snapshot.readers):
         return state
     readers = tuple(sorted({*snapshot.readers} ^ {change.node}))
     if len(readers) > NODES_MAX:
-        return Reason(Code.LIMIT, f"{snapshot.name} is already assembled on {NODES_MAX} nodes")
+        return Refusal(Code.LIMIT, f"{snapshot.name} is already assembled on {NODES_MAX} nodes")
     return replace(state, snapshot=replace(snapshot, readers=readers))
 
 

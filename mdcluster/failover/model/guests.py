@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from mdcluster.core.model.failover import Services
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
 
@@ -39,5 +39,5 @@ def guest_names(words: Iterable[str]) -> tuple[str, ...]:
     names = tuple(dict.fromkeys(words))
     if invalid := [name for name in names if not is_guest_name(name)]:
         hint = "give a name from virsh list --all, not its number; it may have . _ + - : @"
-        raise RequestError(Reason(Code.INVALID, f"invalid guest '{excerpt(invalid[0])}'", hint))
+        raise RequestError(Refusal(Code.INVALID, f"invalid guest '{excerpt(invalid[0])}'", hint))
     return names

@@ -18,7 +18,7 @@ from mdcluster.core.model.failover import (
     Volume,
 )
 from mdcluster.core.model.ids import ArrayId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import RequestError
 from mdcluster.failover.model import layout, values
 from mdcluster.failover.model.layout import ArrayNames
@@ -91,7 +91,7 @@ def with_stack(
         _require_movable(found)
     elif old.layers and (args.mount == "" or {*old.arrays} - {*new.arrays}):
         cause = f"the failover has the {old.layers[0]}, so its volumes must be found anew"
-        raise RequestError(Reason(Code.CONFLICT, cause, MOUNT_FIRST))
+        raise RequestError(Refusal(Code.CONFLICT, cause, MOUNT_FIRST))
     arrays = {*new.arrays} if is_auto else _newly_named_arrays(new, old, there)
     cleared = {ArrayId(args.array)} if args.mount == "" else set()
     merged = _merged(new, old, there, arrays, cleared, takes_layers=takes_layers)
@@ -106,9 +106,9 @@ def with_stack(
 
 def _require_movable(found: Stack) -> None:
     if problems := (*found.inactive, *found.problems):
-        raise RequestError(Reason(Code.CONFLICT, "; ".join(problems)))
+        raise RequestError(Refusal(Code.CONFLICT, "; ".join(problems)))
     if not (found.layers or found.direct or found.array_parts):
-        raise RequestError(Reason(Code.CONFLICT, "nothing is mounted on the array", MOUNT_FIRST))
+        raise RequestError(Refusal(Code.CONFLICT, "nothing is mounted on the array", MOUNT_FIRST))
 
 
 def _file_system(mount: AnyMount, services: Services) -> AnyMount | None:
@@ -168,7 +168,7 @@ def _merged(
             volumes.append(named)
         elif owners.get(named.mount_point) not in (None, named.array):
             cause = f"{named.mount_point} shows the files of another array of the failover"
-            raise RequestError(Reason(Code.CONFLICT, cause, "choose another mount point"))
+            raise RequestError(Refusal(Code.CONFLICT, cause, "choose another mount point"))
         else:
             # The command names a further mount. That replaces the array's own mount only if the
             # array may have been given to a layer since.
@@ -217,7 +217,7 @@ def _without_dropped(services: Services, old: Services, args: FailoverArgs) -> S
     points = {*map(values.mount_point, args.drop_mounts)}
     if unknown := sorted(points - {*services.mount_points, *old.mount_points}):
         hint = f"it has {', '.join(old.mount_points) or 'none'}"
-        raise RequestError(Reason(Code.NOT_FOUND, f"the failover has no mount {unknown[0]}", hint))
+        raise RequestError(Refusal(Code.NOT_FOUND, f"the failover has no mount {unknown[0]}", hint))
     return layout.without_mounts(services, points) if points else services
 
 

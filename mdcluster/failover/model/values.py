@@ -4,7 +4,7 @@ import ipaddress
 import re
 from typing import Final
 
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
 
@@ -39,7 +39,7 @@ _UNIT_TYPES: Final = (
 
 
 def _invalid(what: str, text: str, hint: str) -> RequestError:
-    return RequestError(Reason(Code.INVALID, f"invalid {what} '{excerpt(text)}'", hint))
+    return RequestError(Refusal(Code.INVALID, f"invalid {what} '{excerpt(text)}'", hint))
 
 
 def _check_text(what: str, text: str) -> None:

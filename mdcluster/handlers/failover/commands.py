@@ -13,7 +13,7 @@ from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Ve
 from mdcluster.core.events import ChangeRequested
 from mdcluster.core.model.failover import Mode, Phase, Stage
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
-from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -100,7 +100,7 @@ class FailoverCommands:
                 found.append(f"{info.name} has other users on {info.owner}: {', '.join(users)}")
         if found and not (isinstance(args, FailoverArgs | FailoverMoveArgs) and args.force):
             hint = "nothing was stopped; end them, or let --failover-move with --force end them"
-            raise RequestError(Reason(Code.BUSY, "; ".join(found), hint))
+            raise RequestError(Refusal(Code.BUSY, "; ".join(found), hint))
         return found
 
     def _is_cold(self, goal: Goal, args: AnyFailoverArgs) -> bool:
@@ -122,7 +122,7 @@ class FailoverCommands:
                     found.append(f"{info.name} cannot migrate live: {why}")
         if found:
             hint = f"nothing was changed; {COLD_HINT}"
-            raise RequestError(Reason(Code.PREPARE_FAILED, "; ".join(found), hint))
+            raise RequestError(Refusal(Code.PREPARE_FAILED, "; ".join(found), hint))
 
     def _stops_services(self, goal: Goal, args: AnyFailoverArgs, old: FailoverInfo) -> bool:
         if goal.verb is Verb.FAILOVER_RESUME:  # It repeats a move that has failed.
@@ -169,7 +169,7 @@ class FailoverCommands:
                 return view
             await self._node.next_event()
         cause = "the change is stored, but no writer has told this node its result"
-        raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "see mdcadm --why"))
+        raise RequestError(Refusal(Code.OUTCOME_UNKNOWN, cause, "see mdcadm --why"))
 
     async def _wait(self, array: ArrayId, goal: Goal, sink: ReplySink) -> FailoverInfo | None:
         last_step, last_text, since_s = None, "", 0.0

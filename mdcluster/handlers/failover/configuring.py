@@ -11,7 +11,7 @@ from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.changes import SetFailover, StartArray
 from mdcluster.core.model.failover import Failover, FailoverConfig, Services
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -63,7 +63,7 @@ class Configurator:
             warnings = await self._problems(args, config, stack)
             definitions, of_guests = await guests.prepare(self._node, args, config)
         if of_guests and not args.force:
-            raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(of_guests), _FORCE_HINT))
+            raise RequestError(Refusal(Code.NEEDS_FORCE, "; ".join(of_guests), _FORCE_HINT))
         warnings += [text for text in of_guests if text not in warnings]
         warnings += mount_warnings(config, view)
         warnings += _left_behind(config.services, requests.at_level(stack, view), view)
@@ -99,7 +99,7 @@ class Configurator:
         """
         found = [text async for text in stacks.unmountable_arrays(self._node, config.services)]
         if found and not args.force:
-            raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join((*found, *stack.problems))))
+            raise RequestError(Refusal(Code.NEEDS_FORCE, "; ".join((*found, *stack.problems))))
         calls, cluster = self._node.runtime.remote_calls, self._view().cluster
         found += await candidates.problems(calls, cluster, config)
         if not found or args.force:
@@ -109,7 +109,7 @@ class Configurator:
             named = requests.new_config(args, self._view(), stack.without_plain_mounts())
             if named != config and not await candidates.problems(calls, cluster, named):
                 return found
-        raise RequestError(Reason(Code.NEEDS_FORCE, "; ".join(found), _FORCE_HINT))
+        raise RequestError(Refusal(Code.NEEDS_FORCE, "; ".join(found), _FORCE_HINT))
 
 
 def _changing_failover(view: NodeView, config: FailoverConfig) -> Failover | None:

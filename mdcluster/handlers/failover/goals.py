@@ -7,7 +7,7 @@ from mdcluster.control.failover import FailoverInfo, summary
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.failover import FAILURES_MAX, Cause, Mode, Phase, Stage
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import RequestError
 from mdcluster.requests.failover import MODE_BY_VERB
 from mdcluster.status.failover.guests import reunion
@@ -41,12 +41,12 @@ class Goal:
         if info is None:
             if self.verb in (Verb.FAILOVER_REMOVE, Verb.FAILOVER_STOP, Verb.DRAIN):
                 return True
-            raise RequestError(Reason(Code.FAILED, "another command has removed the failover"))
+            raise RequestError(Refusal(Code.FAILED, "another command has removed the failover"))
         if self.verb is Verb.FAILOVER and info.is_changing:
             return False
         if self.verb is Verb.FAILOVER and info.failed_change:
             cause = f"the change of {info.name} has failed, and is undone: {info.failed_change}"
-            raise RequestError(Reason(Code.FAILED, cause))
+            raise RequestError(Refusal(Code.FAILED, cause))
         old = self.before
         was_down = old and (old.mode == info.mode != Mode.AUTOMATIC or _keeps_failing(old))
         if self.verb is Verb.FAILOVER and was_down:
@@ -68,7 +68,7 @@ class Goal:
             if info.migration == Phase.SPLIT and info.failed_move:
                 cause = f"the guests of {info.name} are split between {info.owner} and {info.peer}"
                 cure = Hint("this ends when ", reunion(info))
-                raise RequestError(Reason(Code.FAILED, f"{cause}: {info.failed_move}", cure))
+                raise RequestError(Refusal(Code.FAILED, f"{cause}: {info.failed_move}", cure))
             return False
         old = self.before
         if old and old.mode == Mode.SUSPENDED and old.problem and old.epoch == info.epoch:
@@ -76,12 +76,12 @@ class Goal:
         has_to_leave = self.verb is (Verb.DRAIN if info.owner == self.node else Verb.FAILOVER_MOVE)
         if info.failed_move and has_to_leave and info.guests and old and old.epoch == info.epoch:
             cause = f"{info.name} could not migrate, and stays on {info.owner}: {info.failed_move}"
-            raise RequestError(Reason(Code.FAILED, cause, COLD_HINT))
+            raise RequestError(Refusal(Code.FAILED, cause, COLD_HINT))
         if info.failed_move and has_to_leave:
             cause = (
                 f"{info.name} could not move, and runs on {info.owner} again: {info.failed_move}"
             )
-            raise RequestError(Reason(Code.FAILED, cause, "fix that, and repeat the command"))
+            raise RequestError(Refusal(Code.FAILED, cause, "fix that, and repeat the command"))
         if self.verb is Verb.DRAIN:
             return info.owner != self.node
         if self.verb is Verb.FAILOVER_MOVE and info.owner != self.node:
@@ -91,7 +91,7 @@ class Goal:
                 why = f"{self.node} is not ready, or reaches no full copy"
                 why = info.problem if info.problem and not info.has_fault else why
                 cause, hint = f"{info.name} stays on {info.owner}: {why}", "see mdcadm --doctor"
-            raise RequestError(Reason(Code.FAILED, cause, hint))
+            raise RequestError(Refusal(Code.FAILED, cause, hint))
         return not info.candidates or info.owner in info.candidates
 
     def error(self, code: Code, info: FailoverInfo, drained: tuple[str, ...]) -> RequestError:
@@ -104,4 +104,4 @@ class Goal:
         wait = wait_of(info, drained, subject)
         reason = wait.reason if wait else f"{subject} is {summary(info)}"
         hint = Hint("this ends when ", wait.ends) if wait else "see mdcadm --why"
-        return RequestError(Reason(code, f"{done}, but {reason}", hint))
+        return RequestError(Refusal(code, f"{done}, but {reason}", hint))

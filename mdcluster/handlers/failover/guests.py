@@ -7,7 +7,7 @@ from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.failover import FailoverConfig
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError, RequestError
@@ -46,7 +46,7 @@ async def prepare(
         )
     except MdclusterError as error:
         cause = f"{node_names(view).get(draft.source, draft.source)}: {error}"
-        raise RequestError(Reason(Code.PREPARE_FAILED, cause)) from None
+        raise RequestError(Refusal(Code.PREPARE_FAILED, cause)) from None
     prepared = from_json(Prepared, reply, "guests")
     problems = merged(voters, [[*texts] for texts in prepared.problems])
     return "" if draft.definitions else prepared.definitions, problems

@@ -16,7 +16,7 @@ from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.failover import Failover, Mode
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of, is_candidate
 from mdcluster.core.rules.forecast.facts import Situation
 from mdcluster.core.rules.forecast.forecast import planned_move, why_quorum_needs
@@ -164,7 +164,7 @@ class Lookout:
         if force:
             return [cause]
         hint = Hint("nothing was changed; this ends when ", ends, "; --force tries anyway")
-        raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
+        raise RequestError(Refusal(Code.NEEDS_FORCE, cause, hint))
 
     async def _review_others(self, requests: list[ChangeRequest]) -> list[str]:
         if not requests or (before := self.monitor.situation_for_review()) is None:

@@ -21,7 +21,7 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import WhatIfArgs
 from mdcluster.core.config import NodeConfig
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.forecast.cables import without_repeats
 from mdcluster.core.rules.forecast.facts import Situation
 from mdcluster.core.rules.forecast.forecast import double_losses, forecast, losses
@@ -113,11 +113,11 @@ class ForecastMonitor:
         await self._await_suspects()
         if (situation := self.situation()) is None:
             cause = "there is no forecast without a writer"
-            raise RequestError(Reason(Code.UNAVAILABLE, cause, "see mdcadm --why"))
+            raise RequestError(Refusal(Code.UNAVAILABLE, cause, "see mdcadm --why"))
         args = self._with_named_array(args, situation)
         array = self._node.array(args.array) if args.array else None
         if array and not _is_in_use(array):
-            raise RequestError(Reason(Code.CONFLICT, f"{array.name} does not run on any node"))
+            raise RequestError(Refusal(Code.CONFLICT, f"{array.name} does not run on any node"))
         is_example = not any(map(_is_in_use, situation.arrays.values()))
         situation = situations.with_examples(situation) if is_example else situation
         possible = (*losses(situation), *double_losses(situation))
@@ -237,11 +237,11 @@ def _is_in_use(state: ArrayState) -> bool:
     return bool(state.running) and not state.sync_only
 
 
-def _unknown_name(name: str, situation: Situation) -> Reason:
+def _unknown_name(name: str, situation: Situation) -> Refusal:
     if situation.cluster.voter_named(name):
-        return Reason(Code.CONFLICT, f"{name} is down already", "leave the name out")
+        return Refusal(Code.CONFLICT, f"{name} is down already", "leave the name out")
     names = sorted(
         {loss.name for loss in losses(situation) if loss.kind is not LossKind.DISK} - {""}
     )
     cause = f"{name[:80]} is not a voter, a site or an array"
-    return Reason(Code.NOT_FOUND, cause, f"choose from {', '.join(names)}")
+    return Refusal(Code.NOT_FOUND, cause, f"choose from {', '.join(names)}")

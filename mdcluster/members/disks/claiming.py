@@ -11,7 +11,7 @@ from mdcluster.core.model.ids import (
     ArrayId,
     DeviceId,
 )
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.permits import Permit
 from mdcluster.core.rules.forks import resolves_fork
 from mdcluster.errors import MdclusterError
@@ -106,7 +106,7 @@ class Claims:
         """Write a nonce to each disk. Return (error, ()) or ('', the nonce of each device)."""
         members = [await self._with_local_path(member) for member in members]
         if lost := next((m.device for m in members if not m.path), None):
-            return Reason(Code.NOT_FOUND, f"member {lost} was not found"), ()
+            return Refusal(Code.NOT_FOUND, f"member {lost} was not found"), ()
         scans: Sequence[DeviceScan] = await self._disks.registry.scan_devices(
             m.path for m in members
         )
@@ -123,7 +123,7 @@ class Claims:
         permits = []
         for member, seen in zip(members, scans, strict=True):
             permit = self._disks.permit(seen, seen.device, member.device)
-            if isinstance(permit, Reason):
+            if isinstance(permit, Refusal):
                 is_final = problem and self._disks.attached_as(seen) is None
                 return problem if is_final else permit, ()
             permits.append(permit)
@@ -162,7 +162,7 @@ class Claims:
             one.identity for one in self.claimed_disks if not one.lock.released
         }
         busy = next((seen.path for seen in scans if seen.identity in taken), "")
-        return busy and Reason(
+        return busy and Refusal(
             Code.BUSY, f"{busy}: Device or resource busy (it is being added to an array)"
         )
 

@@ -6,7 +6,7 @@ from mdcluster.core.model.ids import (
     ArrayId,
     DeviceId,
 )
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.erasing import at_path_only
 from mdcluster.core.rules.copies.permits import Permit
 from mdcluster.core.rules.copies.twins import Clone
@@ -44,7 +44,7 @@ class Eraser:
                 return f"{path}: {found} on the writer has that superblock"
             (seen,) = same
         permit = self._permit(seen, array, device, force)
-        if isinstance(permit, Reason):
+        if isinstance(permit, Refusal):
             return permit
         if not force and (why := await disks.forks.why_not_use(seen)):
             return why
@@ -57,12 +57,12 @@ class Eraser:
 
     def _permit(
         self, seen: DeviceScan, array: ArrayId, device: DeviceId, force: bool
-    ) -> Permit | Reason:
+    ) -> Permit | Refusal:
         if seen.nonce in [one.nonce for one in self._claims.claimed_disks]:
-            return Reason(Code.BUSY, f"{seen.path} is being added to an array")
+            return Refusal(Code.BUSY, f"{seen.path} is being added to an array")
         known = self._disks.arrays()
         permit = self._disks.permit(seen, device)
-        if isinstance(permit, Reason):
+        if isinstance(permit, Refusal):
             return permit
         header = seen.header
         ours = any(state.uuid == array for state in known)
@@ -70,7 +70,7 @@ class Eraser:
         if force or (ours and not seen.other_cluster):
             return permit
         owner = f"cluster {header.cluster_name}" if header is not None else "an unknown cluster"
-        return Reason(
+        return Refusal(
             Code.NEEDS_FORCE,
             f"{seen.path} belongs to {owner}; use --force only if that cluster no longer exists",
         )

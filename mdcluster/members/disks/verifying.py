@@ -13,7 +13,7 @@ from mdcluster.core.model.ids import (
     CommitVersion,
     DeviceId,
 )
-from mdcluster.core.model.reasons import Reason
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies import twins
 from mdcluster.errors import MdclusterError
 from mdcluster.host.blockdev import duplicate_device_advice, read_attribute, sysfs_dir
@@ -219,7 +219,7 @@ class Verifier:
     async def _why_not_attach(self, seen: DeviceScan, claim: DeviceClaim) -> str:
         """Return why md on this host could not apply the commit that adds the disk, or ''."""
         assert seen.nonce is not None
-        if isinstance(refusal := self._disks.permit(seen, None, claim.device), Reason):
+        if isinstance(refusal := self._disks.permit(seen, None, claim.device), Refusal):
             return refusal
         array = ArrayId(str(seen.nonce.array))
         state = next((one for one in self._disks.arrays() if one.uuid == array), None)

@@ -9,7 +9,7 @@ from functools import partial
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
-from mdcluster.core.model.reasons import Reason
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies import survivors, views
 from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
 from mdcluster.md.driver import Driver
@@ -82,7 +82,7 @@ class CopyChecks:
         pairs = zip(found, writes, strict=True)
         return {one.device: (path, write) for (one, path), write in pairs if write}
 
-    async def target_refusal(self, array: ArrayId, paths: Mapping[DeviceId, str]) -> Reason | None:
+    async def target_refusal(self, array: ArrayId, paths: Mapping[DeviceId, str]) -> Refusal | None:
         """Read the sources, if one of the disks to be overwritten has older data of the array.
 
         While other nodes run the array, they do this instead, because one of them will copy."""

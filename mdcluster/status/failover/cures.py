@@ -10,7 +10,7 @@ from mdcluster.control.arrays import WaitInfo
 from mdcluster.core.model.cures import Cure, Hint, cures_of
 from mdcluster.core.model.failover import Failover
 from mdcluster.core.model.message_parts import parts_of
-from mdcluster.core.model.reasons import Reason
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.view import NodeView
 from mdcluster.status.failover.reports import array_names, is_managed
 
@@ -20,10 +20,10 @@ _ENDINGS: Final = frozenset({"--forget", "--release", "--shared"})
 
 
 def adapt_refusal(text: str, view: NodeView) -> str:
-    if not (isinstance(text, Reason) and text.cures and view.cluster.failovers):
+    if not (isinstance(text, Refusal) and text.cures and view.cluster.failovers):
         return text
     cause, hint = (_adapt_text(one, text.cures, view) for one in (text.given_cause, text.hint))
-    return Reason(text.code, cause, hint, tuple(_adapt(cure, view) for cure in text.cures))
+    return Refusal(text.code, cause, hint, tuple(_adapt(cure, view) for cure in text.cures))
 
 
 def adapt_wait(wait: WaitInfo, view: NodeView) -> WaitInfo:

@@ -41,7 +41,7 @@ from mdcluster.control.protocol import (
 )
 from mdcluster.control.server import ControlServer, ReplySink
 from mdcluster.control.verbs import ArrayArgs, NoArgs, NodeArgs, StopArgs, Verb
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import DETAIL, SYNC
 from tests.unit.limits import LIMIT_S
@@ -168,7 +168,7 @@ def test_no_daemon_is_explained(path: Path) -> None:
 
 
 def test_a_valid_request_that_the_daemon_cannot_parse_asks_for_its_upgrade(path: Path) -> None:
-    handler = canned_handler({"transfer": [Reason(Code.BAD_REQUEST, "unknown verb")]})
+    handler = canned_handler({"transfer": [Refusal(Code.BAD_REQUEST, "unknown verb")]})
     with FakeDaemon(path, handler), Client(path) as client:
         with pytest.raises(RefusedError, match="upgrade and restart") as refused:
             client.call(Verb.TRANSFER, NodeArgs("p", "b"))

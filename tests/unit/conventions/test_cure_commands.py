@@ -7,7 +7,7 @@ from pathlib import Path
 from mdcluster.control.protocol import Reply, ReplyState, decode_daemon_line, encode
 from mdcluster.core.model import cures
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
-from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, prefixed
 from mdcluster.tools.cli import grammar
 
 ROOT = Path(__file__).parents[3]
@@ -20,7 +20,7 @@ def test_the_text_is_made_from_the_commands():
         "you run mdcadm --stop 'it'\"'\"'s', then mdcadm --forget r on b, or run mdcadm --wait r "
         "first"
     )
-    reason = prefixed("r", Reason(Code.BUSY, "busy", hint))
+    reason = prefixed("r", Refusal(Code.BUSY, "busy", hint))
     received = decode_daemon_line(encode(Reply(1, ReplyState.REFUSED, reason))).text
     assert (received, received.cures) == (reason, (cure, mdcadm("--wait", "r")))
 
@@ -70,6 +70,7 @@ NON_CURE_PHRASES = (
     ),
     # These messages name a command for another node, another cluster, or a later time.
     *("on another node", "leaves its cluster", "admit the node again", "before 6.18", "afterwards"),
+    "is not active there",
 )
 """Phrases of messages that match `_CHANGE_OPTION_PATTERN` but recommend no command to run now."""
 

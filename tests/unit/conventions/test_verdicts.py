@@ -5,7 +5,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 TEXT_CLASSES = {
-    "Reason",  # a released refusal, whose code travels beside its text
+    "Refusal",  # a released refusal, whose code travels beside its text
     "Hint",  # a released message with its commands
     "Requesters",  # released names for events and logs
     "CommandLine",  # a line that is printed without wrapping
@@ -24,7 +24,7 @@ def text_classes(source):
 
 
 def test_a_subclass_of_a_text_is_found_but_an_enum_is_not():
-    source = "class A(str): ...\nclass B(reasons.Reason): ...\nclass C(str, Enum): ..."
+    source = "class A(str): ...\nclass B(reasons.Refusal): ...\nclass C(str, Enum): ..."
     assert [*text_classes(source)] == ["A", "B"]
 
 

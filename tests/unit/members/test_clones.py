@@ -251,4 +251,4 @@ def test_no_module_claims_or_erases_without_a_permit():
     sources = Path(mdcluster.__file__).parent.rglob("*.py")
     uses = re.compile(r"(?<![=\w])claim_disk\b|members\.erasing import")
     users = {path.name for path in sources if uses.search(path.read_text())}
-    assert users == {"claims.py", "overwriting.py", "tables.py"}  # the last lists old names
+    assert users == {"claims.py", "overwriting.py"}

@@ -16,7 +16,7 @@ from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounte
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole, QuorumInfo
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cluster import ClusterState, Voter
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.config import configuration_findings
 from mdcluster.daemon.checks.voting_only import only_votes
@@ -167,7 +167,7 @@ def test_a_daemon_that_is_not_examined(tmp_path, monkeypatch, refusal, fencing_c
         "c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, QuorumInfo(2, 2, 2), nodes
     )
     path = tmp_path / "control.sock"
-    with FakeDaemon(path, canned_handler({"status": status, "checkup": [Reason(refusal, "no")]})):
+    with FakeDaemon(path, canned_handler({"status": status, "checkup": [Refusal(refusal, "no")]})):
         assert mdcadm.main(["--test-fencing", f"--socket={path}"]) == fencing_code
         assert mdcadm.main(["--doctor", f"--socket={path}"]) == doctor_code
 

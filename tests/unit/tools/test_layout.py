@@ -8,7 +8,7 @@ import pytest
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.status import WhyData
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
-from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, prefixed
 from mdcluster.core.writer.waits import fencing_hint
 from mdcluster.handlers.health_monitor import with_paths_in_advice
 from mdcluster.requests.names import replace_uuids_with_paths
@@ -44,16 +44,16 @@ def test_text_wraps_and_commands_stay_whole():
 
 
 def test_a_text_that_was_cut_before_its_command_is_kept():
-    text = Reason(Code.BUSY, "busy; run mdcadm --wa", cures=(mdcadm("--wait", "data"),))
+    text = Refusal(Code.BUSY, "busy; run mdcadm --wa", cures=(mdcadm("--wait", "data"),))
     assert lines_of(text) == ["x: busy; run mdcadm --wa"]
 
 
 @pytest.mark.parametrize("path", ["/dev/sdb", "/my $lun", "/it's; x", "/a,b", r"/a\x20b", "/ü"])
 def test_a_shell_takes_the_path_in_a_command_as_one_word(path):
     cure = mdcadm("r", "--fail", DISK).then("r", "--remove", DISK)
-    refusal = Reason(Code.BUSY, f"{DISK} is busy", Hint("run ", cure, ", or wait"))
+    refusal = Refusal(Code.BUSY, f"{DISK} is busy", Hint("run ", cure, ", or wait"))
     text = replace_uuids_with_paths(refusal, (), {DISK: path}, {})
-    received = Reason(text.code, str(text), cures=text.cures)
+    received = Refusal(text.code, str(text), cures=text.cures)
     assert lines_of(received) == lines_of(text)
     cause, fail, remove, rest = lines_of(text, 0)
     assert (cause, rest, text.cures) == (f"x: {path} is busy; run:", "  or wait", (cure,))
@@ -99,5 +99,5 @@ def test_the_command_of_a_wait_has_the_path_if_this_node_finds_the_disk(paths, w
 
 def test_prose_that_spells_a_command_stays_prose():
     wait = mdcadm("--wait", "r")
-    text = prefixed("r", Reason(Code.BUSY, Hint(f"{wait} timed out; repeat ", wait)))
+    text = prefixed("r", Refusal(Code.BUSY, Hint(f"{wait} timed out; repeat ", wait)))
     assert lines_of(text, 0) == [f"x: r: {wait} timed out; repeat:", f"      {wait}"]

@@ -10,7 +10,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, MEMBERS_MAX, NODES_MAX
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 
 ARRAYS_TIMES_VOTERS_MAX = ARRAYS_PER_MESSAGE_MAX * NODES_MAX
 """Limit on arrays times voters, which is the number of acknowledgements a new writer collects."""
@@ -24,7 +24,7 @@ def array_limit_refusal(cluster: ClusterState, arrays: int) -> str:
             f"more than {ARRAYS_PER_MESSAGE_MAX} arrays need feature level "
             f"{Feature.MANY_ARRAYS.level}, and the cluster is at {cluster.level}"
         )
-        return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
+        return Refusal(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
     if cluster.witness is not None and (why := witness_limit_refusal(arrays, cluster.level)):
         return why
     return voter_limit_refusal(len(cluster.voters), arrays)
@@ -37,7 +37,7 @@ def witness_limit_refusal(arrays: int, level: int = Feature.MANY_ARRAYS.level) -
         f"a cluster with a witness can have at most {ARRAYS_PER_MESSAGE_MAX} arrays below feature "
         f"level {Feature.WITNESS_LOG.level}"
     )
-    return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
+    return Refusal(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
 
 
 def voter_limit_refusal(voters: int, arrays: int) -> str:
@@ -46,11 +46,11 @@ def voter_limit_refusal(voters: int, arrays: int) -> str:
     cause = (
         f"a cluster of {voters} voters can have at most {ARRAYS_TIMES_VOTERS_MAX // voters} arrays"
     )
-    return Reason(Code.LIMIT, cause, "remove a voter or release arrays first")
+    return Refusal(Code.LIMIT, cause, "remove a voter or release arrays first")
 
 
 def member_limit_refusal(arrays: Sequence[ArrayState]) -> str:
     if sum(len(state.members) for state in arrays) <= CLUSTER_MEMBERS_MAX:
         return ""
     cause = f"the arrays of a cluster can have at most {CLUSTER_MEMBERS_MAX} members together"
-    return Reason(Code.LIMIT, cause, "remove faulty members or spares first")
+    return Refusal(Code.LIMIT, cause, "remove faulty members or spares first")

@@ -21,7 +21,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.cluster.witness_votes import is_single_step
 from mdcluster.core.rules.failover import remembered
@@ -61,7 +61,7 @@ def _add_voter(state: ClusterState, change: changes.AddVoter) -> ClusterState | 
         return _with_voter(state, replace(present, priority=change.priority))
     if len(state.voters) >= NODES_MAX:
         return Refused(
-            Reason(
+            Refusal(
                 Code.LIMIT,
                 f"cannot add {change.name}: a cluster can have at most {NODES_MAX} voters",
             )
@@ -83,7 +83,7 @@ def _record_voter_uuid(state: ClusterState, change: changes.BindVoter) -> Cluste
     voter = state.voter_named(change.name)
     if voter is None:
         return Refused(
-            Reason(Code.NOT_FOUND, f"cannot bind {change.node}: there is no voter {change.name}")
+            Refusal(Code.NOT_FOUND, f"cannot bind {change.node}: there is no voter {change.name}")
         )
     if voter.node == change.node:
         return state

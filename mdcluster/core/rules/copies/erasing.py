@@ -10,7 +10,7 @@ from uuid import NAMESPACE_OID, uuid5
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.permits import Permit
 from mdcluster.core.rules.copies.records import Content, Copies
 from mdcluster.core.rules.copies.twins import Clone, Twin, naming_refusal
@@ -30,7 +30,7 @@ class Target(NamedTuple):
 
 def permit_overwrite(
     target: Target, arrays: Sequence[ArrayState], becomes: DeviceId | None = None
-) -> Permit | Reason:
+) -> Permit | Refusal:
     """Permit overwriting a disk that no array needs.
 
     The member that the disk is about to become (`becomes`) does not count.
@@ -50,7 +50,7 @@ def permit_overwrite(
     return Permit(path)
 
 
-def protection(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> Reason | None:
+def protection(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> Refusal | None:
     """Return why an array still needs this device. Faulty members and spares are protected."""
     for state in arrays:
         copy = Copies(state).get(device)
@@ -60,12 +60,12 @@ def protection(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> Rea
             rejoin = with_syncs_allowed(state, mdcadm("--rejoin", name))
             hint = Hint("run ", rejoin, " first, or ", mdcadm("--forget", name))
             cause = f"{path} holds snapshot {name} of array {state.name}"
-            return Reason(Code.CONFLICT, cause, hint)
+            return Refusal(Code.CONFLICT, cause, hint)
         if copy is not None and copy.member in state.members:
             cause = f"{path} is a member of array {state.name} ({copy.member.state.label})"
-            return Reason(Code.CONFLICT, cause, remove_member_hint(state, copy.member))
+            return Refusal(Code.CONFLICT, cause, remove_member_hint(state, copy.member))
         if why := unfenced_problem(state, device):
-            return Reason(Code.BUSY, f"{path} was a member of array {state.name}: {why}")
+            return Refusal(Code.BUSY, f"{path} was a member of array {state.name}: {why}")
     return None
 
 

@@ -6,25 +6,25 @@ clients have negotiated the size.
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import Hint, mdcadm, start_arguments, stop_arguments
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 
 
 def block_size_refusal(
     state: ArrayState, path: str, disk_bytes: int, array_bytes: int, *, force: bool, md_raises: bool
-) -> Reason | None:
+) -> Refusal | None:
     if disk_bytes <= array_bytes:
         return None
     cause = f"{path} has blocks of {disk_bytes} bytes, but the array has {array_bytes}"
     bounds = (state.size_sectors, *(member.data_offset_sectors for member in state.members))
     if any(sectors * 512 % disk_bytes for sectors in bounds):
         cause += ", and its data is not aligned to larger ones"
-        return Reason(Code.INVALID, cause, "choose another disk")
+        return Refusal(Code.INVALID, cause, "choose another disk")
     cause += ": its file systems and partition tables may become unreadable"
     condition = "if they support the larger block size, which the array then keeps"
     if md_raises or not state.running:
-        return None if force else Reason(Code.NEEDS_FORCE, cause, f"use --force {condition}")
+        return None if force else Refusal(Code.NEEDS_FORCE, cause, f"use --force {condition}")
     cure = mdcadm(*stop_arguments(state.name), risky=True)
     cure = cure.then(state.name, "--add", "--force", path)
     cure = cure.then(*start_arguments(state.name, exclusive=state.exclusive))
     hint = Hint(f"a running array cannot take it; {condition}, run ", cure)
-    return Reason(Code.CONFLICT, cause, hint)
+    return Refusal(Code.CONFLICT, cause, hint)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CommitVersion
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.syncs import LastingTrust
 from mdcluster.core.rules.copies.records import Content, Copies, Copy, trusted_number
 from mdcluster.core.rules.geometry import mirror_sets, ordered_mirror_sets
@@ -35,19 +35,19 @@ class ImportPlan(NamedTuple):
     risks: tuple[str, ...]  # the administrator must accept these
 
 
-def plan_import(images: Sequence[Image]) -> ImportPlan | Reason:
+def plan_import(images: Sequence[Image]) -> ImportPlan | Refusal:
     """Of equally good snapshots, the first supplies the data."""
     whole = [one for one in images if one.copy.content is Content.CURRENT]
     if not whole:
         cause = "no device is a snapshot of a member in sync"
-        return Reason(Code.INVALID, cause, "spares and recovering members lack data")
+        return Refusal(Code.INVALID, cause, "spares and recovering members lack data")
     newest = max(whole, key=lambda one: one.version)
     state, by_role = newest.state, dict[int, Image]()
     for one in sorted((one for one in whole if one.version == newest.version), key=_rank):
         by_role.setdefault(one.copy.member.role, one)
     if not _is_complete(state, set(by_role)):
         cause = f"the snapshots from the same moment as {newest.path} hold only part of the data"
-        return Reason(Code.INVALID, cause, "name snapshots of all members, taken together")
+        return Refusal(Code.INVALID, cause, "name snapshots of all members, taken together")
     are_equal = _was_clean(state)
     overruling = _roles_before_trusted(state, by_role.values())
     best_first = sorted(by_role, key=overruling.__contains__)

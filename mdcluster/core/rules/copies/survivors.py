@@ -13,7 +13,7 @@ from collections.abc import Collection, Container
 from mdcluster.core.model.array import Member, MemberState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.older import with_way_back
 from mdcluster.core.rules.copies.reads import distrusted
 from mdcluster.core.rules.copies.records import Content, Copies
@@ -26,14 +26,14 @@ STAND_IN_WARNING = (
 )
 
 
-def target_refusal(copies: Copies, target: str, since_ms: int) -> Reason | None:
+def target_refusal(copies: Copies, target: str, since_ms: int) -> Refusal | None:
     """Refuse to overwrite `target`, unless sources for all data were read since `since_ms`."""
     state = copies.state
     read = {one.device for one in copies if one.was_intact_since(since_ms)}
     unread = [member.device for member in state.in_sync if member.device not in read]
     if survives_without(state, *unread):
         return None
-    return Reason(
+    return Refusal(
         Code.LAST_COPY,
         f"{target} may be the best surviving copy of {state.name}, so it is left as it is: the "
         f"current data on {', '.join(unread)} cannot be read",
@@ -41,7 +41,7 @@ def target_refusal(copies: Copies, target: str, since_ms: int) -> Reason | None:
     )
 
 
-def failure_refusal(copies: Copies, device: DeviceId) -> Reason | None:
+def failure_refusal(copies: Copies, device: DeviceId) -> Refusal | None:
     """Refuse to fail an intact member whose mirrors are in sync on record, but damaged or gone."""
     state, copy = copies.state, copies.get(device)
     damaged = [one.device for one in copies if one.content is Content.OVERWRITTEN]
@@ -49,7 +49,7 @@ def failure_refusal(copies: Copies, device: DeviceId) -> Reason | None:
         return None
     if not survives_without(state, device):
         return None  # The writer refuses that, with its own advice.
-    return Reason(
+    return Refusal(
         Code.LAST_COPY,
         f"{state.name}: cannot set {device} faulty: it has the last intact copy of some data; "
         f"overwritten, outdated or not found on this node: {', '.join(damaged)}",

@@ -24,7 +24,7 @@ from typing import NamedTuple, assert_never
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId, NodeId
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.verdicts import OnlyClone
 
 
@@ -111,25 +111,25 @@ def re_add_refusal(state: ArrayState, device: DeviceId, path: str) -> str:
     removal = ("--remove", device) if member in state.members else ()
     cause = f"{path} is a clone from before the member failed, and may lack its last writes"
     cure = mdcadm(state.name, *removal, "--add-spare", path)
-    return Reason(Code.CONFLICT, cause, Hint("to overwrite it by a full recovery, run ", cure))
+    return Refusal(Code.CONFLICT, cause, Hint("to overwrite it by a full recovery, run ", cure))
 
 
-def naming_refusal(path: str, twin: Twin | None) -> Reason | None:
+def naming_refusal(path: str, twin: Twin | None) -> Refusal | None:
     """Refuse a path that has a member's UUID, unless it leads to that member."""
     match twin:
         case None | Original():
             return None
         case Clone(original):
             cause = f"{path} is a copy of member {original}, or another path to it"
-            return Reason(Code.NOT_FOUND, cause, "it is not in the array")
+            return Refusal(Code.NOT_FOUND, cause, "it is not in the array")
         case Undecided(others, is_unanswered) if others:
             cause = f"{path} has the same UUID as {', '.join(others)}, and either may be the member"
             hint = "unmap the clone first"
             if is_unanswered:
                 cause += ": no node that runs the array has said which disk it uses"
                 hint = "try again with such a node as the writer, and run the command there"
-            return Reason(Code.CONFLICT, cause, hint)
+            return Refusal(Code.CONFLICT, cause, hint)
         case Undecided():
             cause = f"{path} is an old copy of a member that is in use"
-            return Reason(Code.CONFLICT, cause, "run the command on a node that sees that member")
+            return Refusal(Code.CONFLICT, cause, "run the command on a node that sees that member")
     assert_never(twin)

@@ -5,10 +5,10 @@ A verdict is also its own message, because the released `SuperblocksWritten` car
 
 from typing import Any, ClassVar, Self, final
 
-from mdcluster.core.model.reasons import Code, Reason, reason_of
+from mdcluster.core.model.reasons import Code, Refusal, as_refusal
 
 
-class _Verdict(Reason):
+class _Verdict(Refusal):
     CODE: ClassVar[Code]
 
     def __new__(cls, message: str) -> Self:
@@ -68,6 +68,6 @@ def verdict_of(failure: str) -> WriteVerdict:
     if isinstance(failure, WriteVerdict):
         return failure
     for kind in (Unreachable, Overwritten, AdoptedElsewhere, StillClaimed):
-        if reason_of(failure).code == kind.CODE:
+        if as_refusal(failure).code == kind.CODE:
             return kind(failure)
     return Unusable(failure)

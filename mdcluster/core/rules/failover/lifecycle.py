@@ -20,7 +20,7 @@ from mdcluster.core.model.failover import (
 )
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, Incarnation
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.rules.failover.guests import guest_states, with_definitions, with_guest_states
 from mdcluster.core.timing import Timing
@@ -134,7 +134,7 @@ def best_node(
 
 def change_failover(
     cluster: ClusterState, change: changes.FailoverChange, arrays: Arrays
-) -> ClusterState | Reason:
+) -> ClusterState | Refusal:
     match change:
         case changes.AdvanceFailover(before, after):
             return _with_failover(cluster, after) if before in cluster.failovers else cluster
@@ -156,7 +156,7 @@ def change_failover(
             result = _command(cluster, change, arrays)
         case _:
             assert_never(change)
-    return result if isinstance(result, Reason) else _with_failover(cluster, result)
+    return result if isinstance(result, Refusal) else _with_failover(cluster, result)
 
 
 def _owner_name(cluster: ClusterState, failover: Failover) -> str:
@@ -201,17 +201,17 @@ def _name_of(array: ArrayId, arrays: Arrays) -> str:
     return arrays[array].name if array in arrays else array
 
 
-def unknown_node(cluster: ClusterState, node: str) -> Reason:
+def unknown_node(cluster: ClusterState, node: str) -> Refusal:
     voters = ", ".join(voter.name for voter in cluster.voters)
-    return Reason(Code.NOT_FOUND, f"{node} is not a voter", f"choose from {voters}")
+    return Refusal(Code.NOT_FOUND, f"{node} is not a voter", f"choose from {voters}")
 
 
 def _command(
     cluster: ClusterState, change: changes.SetFailoverMode | changes.MoveFailover, arrays: Arrays
-) -> Failover | Reason:
+) -> Failover | Refusal:
     failover, name = failover_of(cluster, change.group), _name_of(change.group, arrays)
     if failover is None:
-        return Reason(Code.NOT_FOUND, f"{name} has no failover", "set it up with --failover")
+        return Refusal(Code.NOT_FOUND, f"{name} has no failover", "set it up with --failover")
     failover = replace(failover, target="", problem="", has_fault=False, failed_move="")
     failover = _moving_cold(failover, cold=isinstance(change, changes.MoveFailover) and change.cold)
     if isinstance(change, changes.SetFailoverMode):
@@ -220,12 +220,12 @@ def _command(
         return unknown_node(cluster, change.node)
     if change.node in cluster.drained and change.node in (failover.config.nodes or cluster.drained):
         hint = run_first("--undrain", change.node)
-        return Reason(Code.CONFLICT, f"{change.node} is drained", hint)
+        return Refusal(Code.CONFLICT, f"{change.node} is drained", hint)
     if not is_candidate(cluster, failover, change.node):
-        return Reason(Code.CONFLICT, f"{name} may run only on {', '.join(failover.config.nodes)}")
+        return Refusal(Code.CONFLICT, f"{name} may run only on {', '.join(failover.config.nodes)}")
     if failover.mode is Mode.SUSPENDED:
         hint = run_first("--failover-resume", name)
-        return Reason(Code.CONFLICT, f"the failover of {name} is suspended", hint)
+        return Refusal(Code.CONFLICT, f"the failover of {name} is suspended", hint)
     return replace(_in_mode(failover, Mode.AUTOMATIC), target=change.node)
 
 
@@ -239,7 +239,7 @@ def _in_mode(failover: Failover, mode: Mode) -> Failover:
 
 def settings_refusal(
     cluster: ClusterState, config: FailoverConfig, arrays: Arrays
-) -> Reason | None:
+) -> Refusal | None:
     """Return why the failover cannot have the settings `config`, or None.
 
     This does not check that the owner of a running failover has the arrays that `config` adds.
@@ -249,7 +249,7 @@ def settings_refusal(
     new = Failover(config)
     others = [failover for failover in cluster.failovers if failover.key != new.key]
     if len(others) >= model.FAILOVERS_MAX:
-        return Reason(Code.LIMIT, f"a cluster can have at most {model.FAILOVERS_MAX} failovers")
+        return Refusal(Code.LIMIT, f"a cluster can have at most {model.FAILOVERS_MAX} failovers")
     for array in new.arrays:
         if refusal := unfit_array_refusal(array, arrays.get(array)):
             return refusal
@@ -262,7 +262,7 @@ def settings_refusal(
     return None
 
 
-def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Failover | Reason:
+def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Failover | Refusal:
     if refusal := settings_refusal(cluster, config, arrays):
         return refusal
     new = Failover(config)
@@ -275,28 +275,28 @@ def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) ->
     if changed := revised(failover, arrays):
         return replace(changed, former_services=old.config.services)
     cause = f"an array can join {name} only while it is active on {owner}, where {name} runs"
-    return Reason(Code.CONFLICT, cause, f"activate it on {owner}, and repeat the command")
+    return Refusal(Code.CONFLICT, cause, f"activate it on {owner}, and repeat the command")
 
 
-def _live_change_refusal(cluster: ClusterState, failover: Failover, name: str) -> Reason | None:
+def _live_change_refusal(cluster: ClusterState, failover: Failover, name: str) -> Refusal | None:
     """Return why the services of this failover, which has an owner, cannot change at present, or
     None if they can. `name` is the failover's name for the message."""
     assert failover.ownership is not None
     stop_first = run_first("--failover-stop", name)
     if not cluster.supports(Feature.LIVE_CHANGES):
         cause = f"the arrays, mounts, address and units of {name} cannot change while it runs"
-        return Reason(Code.CONFLICT, cause, stop_first)
+        return Refusal(Code.CONFLICT, cause, stop_first)
     is_wanted = failover.mode in (Mode.AUTOMATIC, Mode.SUSPENDED)
     if failover.ownership.stage is not Stage.RUNNING or not is_wanted:
         cause = f"the services of {name} cannot change while they are starting or stopping"
-        return Reason(Code.CONFLICT, cause, Hint("wait for that, or ", stop_first))
+        return Refusal(Code.CONFLICT, cause, Hint("wait for that, or ", stop_first))
     if failover.migration:
-        return Reason(Code.BUSY, f"{name} is being migrated", "try again afterwards")
+        return Refusal(Code.BUSY, f"{name} is being migrated", "try again afterwards")
     if failover.former_services:
-        return Reason(Code.BUSY, f"{name} is still being changed", "try again afterwards")
+        return Refusal(Code.BUSY, f"{name} is still being changed", "try again afterwards")
     if sum(1 for one in cluster.failovers if one.former_services) >= model.CHANGES_MAX:
         cause = f"{model.CHANGES_MAX} other failovers are being changed"
-        return Reason(Code.BUSY, cause, "try again afterwards")
+        return Refusal(Code.BUSY, cause, "try again afterwards")
     return None
 
 
@@ -339,22 +339,22 @@ def _reconfigured(old: Failover, new: Failover, owner: str) -> Failover:
     return _free_to_leave(failover) if is_excluded and asks_to_move else failover
 
 
-def _overlap_refusal(services: Services, other: Failover, arrays: Arrays) -> Reason | None:
+def _overlap_refusal(services: Services, other: Failover, arrays: Arrays) -> Refusal | None:
     name = _name_of(other.key, arrays)
     wanted = _resources(services, arrays)
     for theirs in filter(None, (other.config.services, other.former_services)):
         if shared := [one for one in _resources(theirs, arrays) if one in wanted]:
-            return Reason(Code.CONFLICT, f"{shared[0]} belongs to the failover of {name}")
+            return Refusal(Code.CONFLICT, f"{shared[0]} belongs to the failover of {name}")
     return None
 
 
-def unfit_array_refusal(array: ArrayId, state: ArrayState | None) -> Reason | None:
+def unfit_array_refusal(array: ArrayId, state: ArrayState | None) -> Refusal | None:
     if state is None or state.released:
-        return Reason(Code.NOT_FOUND, f"there is no array with UUID {array} in this cluster")
+        return Refusal(Code.NOT_FOUND, f"there is no array with UUID {array} in this cluster")
     if not state.exclusive:
         return not_exclusive_refusal(state.name)
     if len(state.running) > 1:
-        return Reason(Code.BUSY, f"{state.name} is being migrated", "try again afterwards")
+        return Refusal(Code.BUSY, f"{state.name} is being migrated", "try again afterwards")
     return None
 
 
@@ -370,26 +370,26 @@ def _exceeds_size(config: FailoverConfig) -> bool:
     return len(" ".join(words).encode()) > model.CONFIG_BYTES_MAX
 
 
-def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Reason | None:
+def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Refusal | None:
     services, nodes = config.services, (*config.nodes, *config.preferred)
     if not 0 < len(services.volumes) <= model.FAILOVER_ARRAYS_MAX:
-        return Reason(Code.LIMIT, f"a failover has 1 to {model.FAILOVER_ARRAYS_MAX} arrays")
+        return Refusal(Code.LIMIT, f"a failover has 1 to {model.FAILOVER_ARRAYS_MAX} arrays")
     if any(one.array not in services.arrays for one in services.array_parts):
-        return Reason(Code.INVALID, "a mount lies on an array that the failover does not have")
+        return Refusal(Code.INVALID, "a mount lies on an array that the failover does not have")
     if len(services.guests) > model.GUESTS_MAX:
         cause = f"a failover has at most {model.GUESTS_MAX} guests"
-        return Reason(Code.LIMIT, cause, "divide them between two failovers")
+        return Refusal(Code.LIMIT, cause, "divide them between two failovers")
     if _exceeds_size(config):
         cause = f"the paths and names of a failover exceed {model.CONFIG_BYTES_MAX} bytes"
         kinds = "guests, units or nodes" if services.guests else "units or nodes"
-        return Reason(Code.LIMIT, cause, f"name fewer {kinds}")
+        return Refusal(Code.LIMIT, cause, f"name fewer {kinds}")
     resources = _resources(services, {})
     if twice := [one for one in resources if resources.count(one) > 1]:
-        return Reason(Code.INVALID, f"{twice[0]} is named twice")
+        return Refusal(Code.INVALID, f"{twice[0]} is named twice")
     if unknown := [node for node in nodes if cluster.voter_named(node) is None]:
         return unknown_node(cluster, unknown[0])
     if config.nodes and (outside := [x for x in config.preferred if x not in config.nodes]):
-        return Reason(Code.INVALID, f"{outside[0]} is preferred, but is not among the candidates")
+        return Refusal(Code.INVALID, f"{outside[0]} is preferred, but is not among the candidates")
     return None
 
 
@@ -410,7 +410,7 @@ def _resources(services: Services, arrays: Arrays) -> list[str]:
 
 def command_refusal(
     cluster: ClusterState, state: ArrayState, change: changes.Change
-) -> Reason | None:
+) -> Refusal | None:
     """Return why an administrator may not make this change to an array of a failover, or None
     if the change is allowed or the array is in no failover.
 
@@ -431,16 +431,16 @@ def command_refusal(
             | changes.ReleaseArray()
             | changes.ForgetArray()
         ):
-            return Reason(Code.CONFLICT, cause, run_first("--failover-remove", state.name))
+            return Refusal(Code.CONFLICT, cause, run_first("--failover-remove", state.name))
         case changes.SetReadonly(on=False) if not state.active and is_readonly(
             failover, state.uuid
         ):
             cure = mdcadm("--failover-stop", state.name).then("--failover-resume", state.name)
-            return Reason(Code.CONFLICT, cause, Hint("to start it writable, run ", cure))
+            return Refusal(Code.CONFLICT, cause, Hint("to start it writable, run ", cure))
         case changes.StartArray() if failover.ownership is not None:
             move = mdcadm("--failover-move", state.name, NODE)
-            return Reason(Code.CONFLICT, cause, Hint("to move it with its services, run ", move))
+            return Refusal(Code.CONFLICT, cause, Hint("to move it with its services, run ", move))
         case changes.StartArray() | changes.StopArray() | changes.AdoptArray() if is_managed:
             hint = Hint("to stop its services, run ", mdcadm("--failover-stop", state.name))
-            return Reason(Code.CONFLICT, cause, hint)
+            return Refusal(Code.CONFLICT, cause, hint)
     return None

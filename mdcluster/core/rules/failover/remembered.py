@@ -13,7 +13,7 @@ from typing import Final
 from mdcluster.core.model.changes import ClearFailures, RecordFence
 from mdcluster.core.model.cluster import ClusterState, FailedFence
 from mdcluster.core.model.failover import Failover, Failure
-from mdcluster.core.model.reasons import Reason
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.failover.lifecycle import clipped, unknown_node
 
 DETAILED_STARTS_MAX: Final = 4
@@ -48,7 +48,7 @@ def without_node(cluster: ClusterState, node: str) -> ClusterState:
 
 def change_failures(
     cluster: ClusterState, change: RecordFence | ClearFailures
-) -> ClusterState | Reason:
+) -> ClusterState | Refusal:
     if cluster.voter_named(change.node) is None:
         return unknown_node(cluster, change.node)
     if isinstance(change, ClearFailures):

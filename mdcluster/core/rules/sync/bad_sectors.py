@@ -20,7 +20,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import NoteBadSectors
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ranges import Range, Ranges
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
 from mdcluster.core.rules.sync import scrubs
 from mdcluster.core.rules.sync.crash_repair import with_full_recovery
@@ -41,7 +41,7 @@ def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | 
         if unreadable_limit_problem(listed):  # drop the ranges that a shrink cut off, to make room
             listed = ranges.union(unreadable_ranges(state), found)
         if why := unreadable_limit_problem(listed):
-            return Reason(Code.LIMIT, f"{state.name}: {why}")
+            return Refusal(Code.LIMIT, f"{state.name}: {why}")
         return state if listed == state.unreadable else replace(state, unreadable=listed)
     if ranges.intersection(ranges.intersection(found, range_in_repair(state)), state.unreadable):
         state = replace(state, sync=None)  # restart the repair, which may have missed this write

@@ -23,7 +23,7 @@ from mdcluster.core.model.array import (
 from mdcluster.core.model.changes import BeginSync, Checkpoint, EndSync
 from mdcluster.core.model.cures import Hint, mdcadm, run_first, start_arguments
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, prefixed
 from mdcluster.core.rules.geometry import (
     has_redundancy,
     may_scrub,
@@ -44,15 +44,15 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
     refused = f"{state.name}: cannot start {sync_label(change.kind)}"
     if state.sync is not None:
         cause = f"{refused}: a {sync_label(state.sync.kind)} is running"
-        return Reason(Code.BUSY, cause, wait_for_sync_hint(state))
+        return Refusal(Code.BUSY, cause, wait_for_sync_hint(state))
     if not state.active:
         hint = run_first(*start_arguments(state.name, exclusive=state.exclusive))
         return Hint(f"{refused}: the array is stopped; ", hint)
     if state.old_size_sectors is not None:
-        return Reason(Code.BUSY, f"{refused}: a resize has not reached every node yet; try again")
+        return Refusal(Code.BUSY, f"{refused}: a resize has not reached every node yet; try again")
     recovering = _recovering_members(state)
     if recovering and change.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
-        return Reason(
+        return Refusal(
             Code.BUSY,
             f"{refused}: {recovering[0].device} is still recovering",
             wait_for_sync_hint(state),
@@ -84,19 +84,19 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
 
 def _why_invalid_repair(state: ArrayState, change: BeginSync) -> str:
     if (change.trusted or change.listed_only) and change.kind is not SyncKind.REPAIR:
-        return Reason(Code.INVALID, f"{state.name}: only a repair takes --trust or --listed-only")
+        return Refusal(Code.INVALID, f"{state.name}: only a repair takes --trust or --listed-only")
     if change.trusted and all(member.device != change.trusted for member in state.in_sync):
         cause = f"{state.name}: cannot trust {change.trusted}: it is not in sync"
-        return Reason(Code.CONFLICT, cause, "name a member that --detail shows as active")
+        return Refusal(Code.CONFLICT, cause, "name a member that --detail shows as active")
     if change.trusted and state.repair_sectors is not None:
         cause = (
             f"{state.name}: --trust could undo writes until the repair after a crash has finished"
         )
         hint = "if a damaged member must not be copied meanwhile, set it faulty"
-        return Reason(Code.BUSY, cause, hint)
+        return Refusal(Code.BUSY, cause, hint)
     if change.listed_only and not state.mismatches:
         hint = run_first("--action=check", state.name)
-        return Reason(Code.CONFLICT, f"{state.name}: no mismatches are listed", hint)
+        return Refusal(Code.CONFLICT, f"{state.name}: no mismatches are listed", hint)
     return ""
 
 
@@ -114,7 +114,7 @@ def _why_no_sync(state: ArrayState, change: BeginSync) -> str:
     if change.kind not in SCRUB_KINDS or not state.running:
         return "there is nothing to do" if state.running else "no node runs the array"
     if due is not None:
-        return Reason(Code.BUSY, f"a {sync_label(due)} is pending", wait_for_sync_hint(state))
+        return Refusal(Code.BUSY, f"a {sync_label(due)} is pending", wait_for_sync_hint(state))
     cause = "the array has no redundancy, so there is nothing to compare"
     return Hint(cause, "; first ", restore_mirror_hint(state))
 

@@ -31,7 +31,7 @@ from mdcluster.core.model.changes import (
     SetSize,
 )
 from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.syncs import Scrub, ScrubPhase
 from mdcluster.core.rules import geometry
 from mdcluster.core.rules.copies.reads import copies_from_first
@@ -93,7 +93,7 @@ def _trusted_member(state: ArrayState, scrub: Scrub) -> Member | None:
 def set_window(state: ArrayState, change: SetCheckWindow) -> ArrayState | str:
     scrub = state.scrub
     if scrub is None or scrub.repairs or not scrub.is_open:
-        refusal = Reason(Code.CONFLICT, f"{state.name} has no unfinished check")
+        refusal = Refusal(Code.CONFLICT, f"{state.name} has no unfinished check")
         return refusal if change.is_open else state
     if change.is_open:
         # Like a new check, it makes do with the members that are left.

@@ -6,7 +6,7 @@ from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ZERO_VERSION,
 )
-from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.core.quorum.stable_state import tombstone_version
 from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
 from mdcluster.core.writer.commit.pipeline import QUEUE_MAX, Pipeline, Proposal, Stage
@@ -81,9 +81,9 @@ class Admission(Part):
 
     def capacity_refusal(self, pipeline: Pipeline | None) -> str:
         if pipeline is None and len(self.pipelines) > ARRAYS_MAX:
-            return Reason(Code.LIMIT, f"a cluster can have at most {ARRAYS_MAX} arrays")
+            return Refusal(Code.LIMIT, f"a cluster can have at most {ARRAYS_MAX} arrays")
         if pipeline is not None and len(pipeline.queue) >= QUEUE_MAX:
-            return Reason(Code.BUSY, f"{QUEUE_MAX} changes are already queued; try again later")
+            return Refusal(Code.BUSY, f"{QUEUE_MAX} changes are already queued; try again later")
         return ""
 
     def _was_done_before_forget(self, proposal: Proposal, pipeline: Pipeline | None) -> bool:

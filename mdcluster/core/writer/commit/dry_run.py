@@ -15,7 +15,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
-from mdcluster.core.model.reasons import Code, Reason, reason_of
+from mdcluster.core.model.reasons import Code, Refusal, as_refusal
 from mdcluster.core.model.waits import Wait
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.sync.unowned import needs_stopped_array, reported_state
@@ -47,7 +47,7 @@ class DryRunner:
 
         def send_reply(found: changes.DryRunPlan | str) -> None:
             plan, refusal = (None, found) if isinstance(found, str) else (found, "")
-            code = reason_of(refusal, Code.CONFLICT).code if refusal else ""
+            code = as_refusal(refusal, Code.CONFLICT).code if refusal else ""
             reply = DryRunReply(msg.term, msg.proposal, str(refusal), plan, code, cures_of(refusal))
             self._env.send(sender.node, reply)
 
@@ -55,7 +55,7 @@ class DryRunner:
         first = proposals[0].change if proposals else None
         pipeline = self._commits.pipelines.get(entry_key_of(first)) if first is not None else None
         if len({entry_key_of(proposal.change) for proposal in proposals} - {CLUSTER_KEY}) > 1:
-            send_reply(Reason(Code.INVALID, "a request can change only one array"))
+            send_reply(Refusal(Code.INVALID, "a request can change only one array"))
         elif refusal := self._commits.capacity_refusal(pipeline):
             send_reply(refusal)
         elif isinstance(first, changes.StartArray):
@@ -93,7 +93,7 @@ class DryRunner:
         def opened(found: StartPlan | str) -> None:
             self._opening.discard(proposals[0].proposal_id)
             if isinstance(found, str):
-                done(reason_of(found, Code.PREPARE_FAILED))
+                done(as_refusal(found, Code.PREPARE_FAILED))
             else:
                 done(self._plan(pipeline, proposals, found))
 
@@ -143,7 +143,7 @@ class DryRunner:
         after = self._commits.evaluator.evaluate(pipeline, proposal, running_nodes, made)
         if isinstance(after, Refused):
             early = self._commits.evaluator.why_await_apply(pipeline, proposal.change)
-            return Reason(Code.BUSY, early) if early else after.why
+            return Refusal(Code.BUSY, early) if early else after.why
         must = {x for s in (before, after) if isinstance(s, ArrayState) for x in s.running}
         return changes.PlannedChange(
             before, after, str(kind), tuple(sorted(participants)), tuple(sorted(must))

@@ -43,7 +43,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, run_first, stop_arguments
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, DeviceId, Incarnation
-from mdcluster.core.model.reasons import Code, Reason
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.quorum.stable_state import (
     StableState,
     last_sync_serial_of_released,
@@ -139,7 +139,7 @@ class ProposalEvaluator:
         why = self._why_over_capacity(pipeline, after, preceding)
         return Refused(why) if why else after
 
-    def _failover_refusal(self, proposal: Proposal) -> Reason | None:
+    def _failover_refusal(self, proposal: Proposal) -> Refusal | None:
         """Apply the rules of both the committed failovers and any that are being committed."""
         about = self._pipelines().get(getattr(proposal.change, "array", ""))
         state = committed_state(about) if about else None
@@ -163,9 +163,9 @@ class ProposalEvaluator:
             result = self._joining_refusal(cluster, change) or lifecycle.change_failover(
                 cluster, change, arrays
             )
-        return Refused(result) if isinstance(result, Reason) else result
+        return Refused(result) if isinstance(result, Refusal) else result
 
-    def _joining_refusal(self, cluster: ClusterState, change: _Setting) -> Reason | None:
+    def _joining_refusal(self, cluster: ClusterState, change: _Setting) -> Refusal | None:
         """Keep an array out of a running failover while the owner may be about to lose it."""
         arrays = change.config.services.arrays if isinstance(change, SetFailover) else ()
         failover = lifecycle.failover_of(cluster, arrays[0]) if arrays else None
@@ -174,7 +174,7 @@ class ProposalEvaluator:
         for pipeline in map(self._pipelines().get, sorted({*arrays} - {*failover.arrays})):
             if pipeline and is_starting_or_stopping(pipeline):
                 cause = "an array cannot join a failover while it is being started or stopped"
-                return Reason(Code.BUSY, cause, "try again")
+                return Refusal(Code.BUSY, cause, "try again")
         return None
 
     def _why_over_capacity(
@@ -246,7 +246,7 @@ class ProposalEvaluator:
             assert state is not None
             return self._erase_refusal(change, tuple(first)) or state
         if isinstance(state, ClusterState):
-            return Refused(Reason(Code.NOT_FOUND, f"{pipeline.key} is not an array"))
+            return Refused(Refusal(Code.NOT_FOUND, f"{pipeline.key} is not an array"))
         return self._new_array_state(pipeline, change, proposal.force, running_nodes, first)
 
     def _new_array_state(

@@ -13,7 +13,7 @@ from mdcluster.core.model.ids import (
     CommitVersion,
     Incarnation,
 )
-from mdcluster.core.model.reasons import Code, ReplyState, reason_of
+from mdcluster.core.model.reasons import Code, ReplyState, as_refusal
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.join_epochs import numbered_in_term
 from mdcluster.core.rules.old_copies import accept_old_copies, expire_old_copies
@@ -102,7 +102,7 @@ class Queues(Part):
 
     def round_failed(self, pipeline: Pipeline, state: ReplyState, why: str) -> None:
         pipeline.stage = Stage.IDLE
-        text = reason_of(why, Code.PREPARE_FAILED) if state == ReplyState.REFUSED else why
+        text = as_refusal(why, Code.PREPARE_FAILED) if state == ReplyState.REFUSED else why
         self._finish_without_commit(pipeline, state, text)
         self.advance(pipeline)
 

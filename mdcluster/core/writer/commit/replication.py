@@ -14,7 +14,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.model.reasons import Code, Reason, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.core.rules.cluster.votes import is_quorum
 from mdcluster.core.writer.commit.apply_progress import blocks_writes
 from mdcluster.core.writer.commit.pipeline import Pipeline, Proposal, Stage, UnappliedCommit
@@ -153,7 +153,7 @@ class Replication(Part):
         self.env.timers.cancel((SUPERBLOCK_TIMER, pipeline.key))
         for proposal in pending_proposals(pipeline):
             if is_still_queued(proposal, pipeline):
-                gone = Reason(Code.NOT_FOUND, "the array no longer exists")
+                gone = Refusal(Code.NOT_FOUND, "the array no longer exists")
                 self._replies.answer(proposal, ReplyState.REFUSED, gone)
             else:
                 self._replies.answer(proposal, ReplyState.DONE, "")

@@ -43,7 +43,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
-from mdcluster.core.model.reasons import Code, Reason, ReplyState, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState, prefixed
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.copies import survivors
@@ -604,7 +604,7 @@ class RoundPlanner:
             if fine and not stranded and (last or self._env.config.local_fault == "leave"):
                 reason = "it is the last good member" if last else "policy local_fault = leave"
                 text = f"the other nodes can use {change.device}, and {reason}"
-                self._refuse(pipeline, Reason(Code.LEAVE_ARRAY, text))
+                self._refuse(pipeline, Refusal(Code.LEAVE_ARRAY, text))
             else:
                 self._commits.round_done(pipeline, ())
 
@@ -623,7 +623,7 @@ class RoundPlanner:
                     FailMember(state.uuid, device, why, referee.node, False, True, unreachable=True)
                 )
         text = f"{name}, on the writer's side, can reach no other copy"
-        self._refuse(pipeline, Reason(Code.BUSY, text))
+        self._refuse(pipeline, Refusal(Code.BUSY, text))
 
     def _refuse(self, pipeline: Pipeline, why: str) -> None:
         self._commits.round_failed(pipeline, ReplyState.REFUSED, why)

@@ -11,7 +11,7 @@ from mdcluster.control.protocol import Reply, ReplyState, decode_daemon_line, en
 from mdcluster.control.verbs import AssembleArgs, Verb, build_request, parse_args
 from mdcluster.core.messages import MESSAGES, PrepareReply
 from mdcluster.core.model import refusal_texts
-from mdcluster.core.model.reasons import Code, Reason, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, prefixed
 from mdcluster.errors import RequestError
 from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.wire.codec import Codec
@@ -37,7 +37,7 @@ def test_the_code_of_an_old_refusal_is_inferred(text, code):
 @pytest.mark.parametrize("code", Code)
 @pytest.mark.parametrize("cause", ["leaves: last copy", "leave: last copy", "data: last copy"])
 def test_an_old_daemon_leaves_exactly_when_the_code_says_so(code, cause):
-    text = refusal_texts.text_for_peer(Reason(code, cause))
+    text = refusal_texts.text_for_peer(Refusal(code, cause))
     assert text.startswith("leave") == (code is Code.LEAVE_ARRAY)
     assert refusal_texts.parse_refusal(code, text).code == code
 
@@ -45,14 +45,14 @@ def test_an_old_daemon_leaves_exactly_when_the_code_says_so(code, cause):
 @pytest.mark.parametrize("code", ["conflict", "of_a_later_release"])
 def test_a_reply_carries_its_code_whatever_the_text(code):
     text = "no writer: x; nothing was changed"
-    line = encode(Reply(1, ReplyState.REFUSED, Reason(code, text)))
+    line = encode(Reply(1, ReplyState.REFUSED, Refusal(code, text)))
     assert json.loads(line)["code"] == code
     reply = decode_daemon_line(line)
     assert (reply.code, reply.text, reply.text.hint) == (code, text, refusal_texts.NOTHING_CHANGED)
 
 
 def test_a_reason_can_be_sent_wherever_text_can():
-    codec, reply = Codec(MESSAGES), PrepareReply(1, 1, Reason(Code.BUSY, "in use"), (), ())
+    codec, reply = Codec(MESSAGES), PrepareReply(1, 1, Refusal(Code.BUSY, "in use"), (), ())
     assert codec.decode(codec.encode(reply)) == reply
 
 
@@ -67,7 +67,7 @@ def test_only_refusals_have_a_code():
 
 
 def test_the_code_survives_on_the_way_to_the_client():
-    reason = prefixed("data", Reason(Code.BUSY, "resyncing", "try later"))
+    reason = prefixed("data", Refusal(Code.BUSY, "resyncing", "try later"))
     arrived = RequestError(replace_uuids_with_paths(copy.deepcopy(reason), (), {}, {})).refusal
     assert (arrived, arrived.code) == ("data: resyncing; try later", "busy")
     assert RequestError("no").refusal.code == "invalid"
