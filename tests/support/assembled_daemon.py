@@ -109,10 +109,10 @@ def _stand_ins(base: Path) -> dict[str, object]:
         "md.open.KernelDriver": partial(KernelDriver, sysfs_root=base / "sys"),
         "md.open.has_multipath": lambda: True,
         "md.kernel.driver.arrays.remove_unused_gates": lambda: None,
-        "md.kernel._helper._helpers": [],
+        "md.kernel.linux.helper._helpers": [],
         "md.kernel.linux.dm.open_control": Mock(side_effect=DmError("control", OSError())),
-        "daemon._fail_fast.limit_queueing": lambda *_: None,
-        "daemon._cpu_demand.SMALL_HOST_CPUS": 1 << 20,
+        "daemon.monitors.fail_fast.limit_queueing": lambda *_: None,
+        "daemon.monitors.cpu_demand.SMALL_HOST_CPUS": 1 << 20,
         "daemon.metrics.notifications": (events := Signal()),
         "runtime.observe.notifications": events,
     }
