@@ -14,7 +14,7 @@ def ignores_users(state, change, others):
 
 
 BUGS = {
-    "both_continue_in_one_term": ("quorum.waiver.DeadPeerWaiver._may_win_term", lambda *_: True),
+    "both_continue_in_one_term": ("ties.waiver.DeadPeerWaiver._may_win_term", lambda *_: True),
     "half_is_switched_while_in_use": ("rules.arrays.keep_other_half", ignores_users),
 }
 

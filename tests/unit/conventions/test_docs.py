@@ -143,13 +143,23 @@ def test_troubleshooting_names_every_cause_of_waiting() -> None:
     assert [cause for cause in WaitCause if f"`{cause}`" not in text] == []
 
 
-def test_architecture_names_every_package_and_only_paths_that_exist() -> None:
+def test_architecture_names_every_package() -> None:
     text = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8")
     packages = [*ROOT.glob("mdcluster/*/__init__.py"), *ROOT.glob("mdcluster/core/*/__init__.py")]
     assert [p.parent.name for p in packages if f"`{p.parent.name}/`" not in text] == []
-    tops = ("mdcluster", "daemon", "tools", "tests", "docs")
-    paths = [
-        f"{p}{'/' * p.is_dir()}" for top in tops for p in (ROOT / top, *(ROOT / top).rglob("*"))
-    ]
-    named = set(re.findall(r"`([\w/]+(?:/|\.py))`", text))
-    assert [name for name in named if not any(p.endswith(f"/{name}") for p in paths)] == []
+
+
+def test_every_module_or_package_that_a_text_names_exists() -> None:
+    known = set()
+    for top in ("mdcluster", "daemon", "tools", "tests", "docs", "debian"):
+        for path in (ROOT / top, *(ROOT / top).rglob("*")):
+            parts = path.relative_to(ROOT).parts
+            known |= {"/".join(parts[n:]) + "/" * path.is_dir() for n in range(len(parts))}
+    source = [x for top in ("mdcluster", "daemon", "tools") for x in (ROOT / top).rglob("*.py")]
+    missing = []
+    for file in (*source, *PAGES):
+        # Elsewhere, a folder without a parent may be one on the user's host.
+        folder = r"[\w/]+/" if file.name == "ARCHITECTURE.md" else r"\w+/[\w/]+/"
+        named = re.findall(rf"`(\w[\w/]*\.py|{folder})`", file.read_text(encoding="utf-8"))
+        missing += [f"{file.relative_to(ROOT)}: {x}" for x in named if x not in known]
+    assert [x for x in missing if not x.startswith("CHANGELOG.md")] == []
