@@ -8,6 +8,7 @@ turn, so a torn or late write spoils at most one copy, and readers take the newe
 import hashlib
 import os
 import struct
+import time
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
@@ -31,6 +32,9 @@ SIZE_BYTES: Final = MIB + SLOTS * 2 * SNAPSHOT_BYTES
 # Byte offsets within one node's slot on the quorum disk.
 _CLAIM_ID_AT, _TAKEN_FLAG_AT, _REGISTER_COPIES_AT = (0, BLOCK, (2 * BLOCK, 3 * BLOCK))
 _SLOTS_PER_READ: Final = 4
+_CLAIM_PAUSE_MIN_S: Final = 0.01
+_ABANDONED_CLAIM_S: Final = 1.0
+"""A claim without a flag is taken over after this long, because its node may have died."""
 # The fields are the magic number, format version, payload length and payload's SHA-256.
 _BLOCK_HEADER: Final = struct.Struct("<8sII32s")
 _ZERO_BLOCK: Final = bytes(BLOCK)
@@ -169,20 +173,39 @@ class QuorumDisk:
 
         This is the splitter of Lamport's "A Fast Mutual Exclusion Algorithm" (1987). Slots are
         never reused, because a node that is unaware of its removal may still write to its slot.
+
+        A rival whose claim lands after the flag makes both nodes lose, and wastes the slot. So a
+        node claims only a slot that nobody is claiming, and lets the claims of rivals who saw the
+        same land before it sets the flag. Only the waste depends on these waits, not the safety.
         """
         bid = _encode_block(uuid4().bytes)
         with DeviceReader(self.location) as device:
             for slot in range(self.slots_taken, SLOTS):
-                at = _slot_offset(slot)
-                self._write(at + _CLAIM_ID_AT, bid)
-                if device.read(at + _TAKEN_FLAG_AT, BLOCK) == _ZERO_BLOCK:
-                    self._write(at + _TAKEN_FLAG_AT, bid)
-                    if device.read(at + _CLAIM_ID_AT, BLOCK) == bid:
-                        return slot
+                if self._wins(device, _slot_offset(slot), bid):
+                    return slot
         raise WitnessError(
             f"{self.location}: all {SLOTS} slots are used; with all nodes up, run "
             "mdcadm --init-quorum-disk --force on it"
         )
+
+    def _wins(self, device: DeviceReader, at: int, bid: bytes) -> bool:
+        """Compete for the slot at this offset until a node has set its flag."""
+        claim_at, flag_at = at + _CLAIM_ID_AT, at + _TAKEN_FLAG_AT
+        awaited, give_up_s = _ZERO_BLOCK, 0.0
+        while True:
+            began_s = time.monotonic()
+            claim = device.read(claim_at, BLOCK)
+            if device.read(flag_at, BLOCK) != _ZERO_BLOCK:
+                return False
+            if claim == bid:
+                self._write(flag_at, bid)
+                return device.read(claim_at, BLOCK) == bid
+            if claim != awaited:
+                awaited, give_up_s = claim, began_s + _ABANDONED_CLAIM_S
+            if began_s >= give_up_s:
+                self._write(claim_at, bid)
+            # A rival on the same disk needs about as long from its read to its claim.
+            time.sleep(max(_CLAIM_PAUSE_MIN_S, 2 * (time.monotonic() - began_s)))
 
     def renew(self) -> None:
         self._write(0, _encode_block(uuid4().bytes))

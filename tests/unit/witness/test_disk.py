@@ -2,6 +2,9 @@
 
 import gzip
 import json
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from uuid import UUID
@@ -10,16 +13,19 @@ import pytest
 
 from mdcluster.core.effects import AccessWitness
 from mdcluster.core.model.failover import FAILOVERS_MAX
+from mdcluster.core.model.ids import NODES_MAX
 from mdcluster.core.model.witness import Bid, WitnessRecord
 from mdcluster.core.rules.standing import SURVEYED_MEMBERS_MAX
 from mdcluster.tools import mdcadm, mdcinspect
 from mdcluster.witness.client import CODEC, WitnessClient, WitnessError
 from mdcluster.witness.disk import MIB, SLOTS_OFFSET_BYTES, QuorumDisk
 from mdcluster.witness.initialize import initialize
+from tests.unit.limits import LIMIT_S
 from tests.unit.tools.schemas import check
 from tests.unit.witness.kit import check_witness_contract, read, snapshot, terms, write
 
 FIXTURE = Path(__file__).parents[2] / "fixtures" / "quorum-disk-1.gz"
+FIRST_FLAG = SLOTS_OFFSET_BYTES + 4096
 FIRST_COPY = SLOTS_OFFSET_BYTES + 8192
 
 
@@ -98,6 +104,37 @@ def test_racing_nodes_get_different_slots(disk, number):
     slow = connect(disk)
     before_write(slow, number, lambda *_: write(connect(disk), "b", 2))
     assert terms(write(slow, "a", 1)) == {"a": 1, "b": 2}
+
+
+def test_a_node_that_comes_late_wastes_no_slot(disk):
+    """The rival last read the disk before the flag was set, and claims before it is checked."""
+    first, late = connect(disk), connect(disk)
+    late.read()
+    real = first.backend._write
+
+    def write_and_be_overtaken(offset, data):
+        real(offset, data)
+        if offset == FIRST_FLAG:
+            assert late.backend._take_slot() == 1
+
+    first.backend._write = write_and_be_overtaken
+    write(first, "a", 1)
+    assert first.backend.slots == {"a": 0}
+
+
+def test_the_most_nodes_get_a_slot_each_when_they_start_together(disk):
+    together = threading.Barrier(NODES_MAX)
+
+    def start(name):
+        client = connect(disk)
+        before_write(client, 1, lambda *_: time.sleep(0.001))  # A disk is slower than a file.
+        together.wait(LIMIT_S)
+        write(client, name, 1)
+
+    names = [f"n{number}" for number in range(NODES_MAX)]
+    with ThreadPoolExecutor(NODES_MAX) as pool:
+        list(pool.map(start, names))
+    assert terms(read(connect(disk))) == dict.fromkeys(names, 1)
 
 
 @pytest.mark.parametrize("offsets", [(0,), (FIRST_COPY, FIRST_COPY + 4096), (3 * MIB,)])
