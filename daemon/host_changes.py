@@ -1,9 +1,7 @@
 """Changes to the host: configuration files, systemd units and the watchdog's prerequisites."""
 
 import os
-import shutil
 import stat
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -13,7 +11,7 @@ from typing import Final
 
 from mdcluster.control.provision import CommandResult, SetupError
 from mdcluster.fence.build import systemd_property
-from mdcluster.host.files import sync_dir
+from mdcluster.host.files import Sync, replace_file
 from mdcluster.host.programs import run_program
 
 COMMAND_TIMEOUT_S: Final = 600
@@ -34,30 +32,22 @@ def run_checked(*command: str) -> None:
         raise SetupError(f"{' '.join(command)} failed: {done.err.strip() or done.out.strip()}")
 
 
-def replace_file(path: Path, text: str, *, private: bool = False) -> None:
+def replace_with_backup(path: Path, text: str, *, private: bool = False) -> None:
     """Replace a file atomically and durably, and keep the old contents in a backup beside it."""
     path, data, mode = path.resolve(), text.encode(), 0o644
+    owner = None
     if path.exists():
         if path.read_bytes() == data:
             return
-        mode = stat.S_IMODE(path.stat().st_mode)
+        old = path.stat()
+        mode, owner = stat.S_IMODE(old.st_mode), (old.st_uid, old.st_gid)
         backup = path.with_name(f"{path.name}.{time.strftime('%Y%m%dT%H%M%S')}.bak")
         if not backup.exists():
             os.link(path, backup)
     path.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.NamedTemporaryFile(dir=path.parent, prefix=".mdcluster-", delete=False) as file:
-        try:
-            file.write(data)
-            file.flush()
-            if path.exists():
-                shutil.chown(file.name, path.stat().st_uid, path.stat().st_gid)
-            os.fchmod(file.fileno(), mode & ~0o007 if private else mode)
-            os.fsync(file.fileno())
-            os.replace(file.name, path)
-        except OSError:
-            os.unlink(file.name)
-            raise
-    sync_dir(path.parent)
+    mode = mode & ~0o007 if private else mode
+    staged = f".mdcluster-{os.getpid()}"
+    replace_file(path, data, Sync.ALL, mode=mode, owner=owner, staged_name=staged)
 
 
 def watchdog_users(proc: Path = Path("/proc")) -> Iterator[tuple[str, str]]:
@@ -71,9 +61,9 @@ def watchdog_users(proc: Path = Path("/proc")) -> Iterator[tuple[str, str]]:
 def prepare_watchdog(device: Path) -> None:
     """Prepare the host for watchdog fencing, as `docs/guide/FENCING.md` describes."""
     if not device.exists() or Path("/sys/module/softdog").exists():
-        replace_file(SYSTEMD / "system/mdclusterd.service.d/softdog.conf", _SOFTDOG_DROP_IN)
+        replace_with_backup(SYSTEMD / "system/mdclusterd.service.d/softdog.conf", _SOFTDOG_DROP_IN)
         run_checked("modprobe", "softdog")
-    replace_file(SYSTEMD / "system.conf.d/mdcluster.conf", _NO_REBOOT_WATCHDOG)
+    replace_with_backup(SYSTEMD / "system.conf.d/mdcluster.conf", _NO_REBOOT_WATCHDOG)
     if systemd_property("LoadState", "sleep.target") != "masked":
         run_checked("systemctl", "mask", "--no-reload", "sleep.target")
     run_checked("systemctl", "daemon-reload")

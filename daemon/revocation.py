@@ -23,7 +23,7 @@ from mdcluster.core.rules.cluster.witness_votes import next_step
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.peers import Peers
 from mdcluster.errors import MdclusterError
-from mdcluster.host.files import read_bounded, sync_dir, write_synced
+from mdcluster.host.files import Sync, read_bounded, replace_file
 from mdcluster.md.driver import Driver
 from mdcluster.status.views import node_names
 
@@ -239,10 +239,7 @@ def _load_names(path: Path) -> dict[NodeId, str]:
 
 
 def _save_names(path: Path, names: dict[NodeId, str]) -> None:
-    new = path.with_suffix(".new")
     try:
-        write_synced(new, (json.dumps(names, indent=1, sort_keys=True) + "\n").encode())
-        new.replace(path)
-        sync_dir(path.parent)
+        replace_file(path, (json.dumps(names, indent=1, sort_keys=True) + "\n").encode(), Sync.ALL)
     except OSError as error:
         log.warning("cannot write %s: %s; fence the revoked node before a restart", path, error)

@@ -12,6 +12,8 @@ import sysconfig
 from collections.abc import Iterator
 from pathlib import Path
 
+from mdcluster.host.files import Sync, replace_file
+
 SHARE_DIR = Path(__file__).parent / "share"
 COMMANDS = ("mdclusterd", "mdcadm", "mdcinspect")
 INSTALL_PATHS = {
@@ -52,10 +54,9 @@ def install(root: Path, python: str | None) -> Iterator[Path]:
     interpreter = os.fsencode(f"\nPYTHON={shlex.quote(python or sys.executable)}\n")
     for source, target in files_to_install(root):
         data = source.read_bytes().replace(b"\nPYTHON=/usr/bin/python3\n", interpreter)
-        staged = _staging_path(target)
-        staged.write_bytes(data)
-        staged.chmod(0o755 if data.startswith(b"#!") else 0o644)
-        yield staged.replace(target)
+        mode = 0o755 if data.startswith(b"#!") else 0o644
+        replace_file(target, data, Sync.NOTHING, mode=mode, staged_name=_staging_path(target).name)
+        yield target
     for source, target in () if python else symlinks_to_install(root):
         staged = _staging_path(target)
         staged.symlink_to(source)

@@ -25,6 +25,7 @@ from mdcluster.control.mdstat_text import MdstatRenderer
 from mdcluster.core.model.array import ArrayState
 from mdcluster.daemon.mdstat.bind_mount import BindMount
 from mdcluster.daemon.mdstat.file_reader import ChildReader, read_all
+from mdcluster.host.files import Sync, replace_file
 from mdcluster.runtime import observe
 from mdcluster.scheduling.scheduler import Urgency
 from mdcluster.scheduling.workers import Workers
@@ -125,7 +126,7 @@ class MdstatCopy:
             self._mount.start_child()
         text = self._renderer.render(data.arrays, self._kernel_mdstat.read())
         if text != self._text:
-            _replace_atomically(self._file, text.encode())
+            replace_file(self._file, text.encode(), Sync.NOTHING, mode=0o644)
             if self._mount is not None:
                 rewrite_in_place(self._mount.file, text.encode())
             self._text = text
@@ -208,13 +209,6 @@ class _KernelFile:
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
-
-
-def _replace_atomically(path: Path, content: bytes) -> None:
-    new = path.with_name(f"{path.name}.new")
-    new.write_bytes(content)
-    new.chmod(0o644)
-    new.rename(path)
 
 
 def rewrite_in_place(path: Path, content: bytes) -> None:

@@ -25,7 +25,7 @@ from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.reasons import Code
 from mdcluster.daemon import host_changes
 from mdcluster.daemon.provision import disks, remedies
-from mdcluster.host.files import read_bounded
+from mdcluster.host.files import decode_text, read_bounded
 from mdcluster.md.kernel.selftest.checks import passed, self_test
 from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.witness.client import WitnessError
@@ -69,7 +69,7 @@ class LocalHost:
     def read(self, file: ConfigFile) -> str:
         path = self._files[file]
         try:
-            return read_bounded(path, FILE_BYTES_MAX).decode("utf-8-sig")
+            return decode_text(read_bounded(path, FILE_BYTES_MAX))
         except FileNotFoundError:
             return ""
         except UnicodeDecodeError:
@@ -78,7 +78,7 @@ class LocalHost:
     def write(self, file: ConfigFile, text: str, expected: str, private: bool) -> None:
         if self.read(file) != expected:
             raise SetupError(f"{self._files[file]} has just changed; run the command again")
-        host_changes.replace_file(self._files[file], text, private=private)
+        host_changes.replace_with_backup(self._files[file], text, private=private)
 
     def disks(self, patterns: list[str]) -> list[DiskInfo]:
         return [disks.describe(path) for path in candidate_paths(patterns)]

@@ -25,7 +25,7 @@ from mdcluster.daemon.shutdown_guard.deadline import start_deadline
 from mdcluster.daemon.shutdown_guard.stalls import Stalls, StallWatch
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog.device import WatchdogDevice
-from mdcluster.host.access import Host, output_of
+from mdcluster.host.access import Host
 from mdcluster.host.blockdev import read_attribute
 from mdcluster.host.processes import Process, Role, processes, stat_fields
 from mdcluster.md.kernel.abandon import ForcedIoFailure, gates_of
@@ -45,7 +45,7 @@ _IFF_UP: Final = 1
 
 
 def guard_shutdown(watchdog: Path | None) -> None:
-    host = Host(Path("/"), os.kill, output_of, time.monotonic, time.sleep)
+    host = Host.real()
     sigterm = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: sigterm.set())
     if not host.is_shutting_down():

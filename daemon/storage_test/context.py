@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from mdcluster.control.client import Client
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.storage_test import LUNS_MAX, StorageTestError, Target
-from mdcluster.host.files import sync_dir, write_synced
+from mdcluster.host.files import Sync, replace_file
 
 FILE_PREFIX: Final = "storage-test-"
 
@@ -42,10 +42,7 @@ class Context(NamedTuple):
         return Client(self.socket, reconnect_timeout_s=0)
 
     def store(self, record: Record) -> None:
-        draft = self.record_path.with_suffix(".new")
-        write_synced(draft, json.dumps(to_json(record)).encode())
-        draft.replace(self.record_path)
-        sync_dir(draft.parent)
+        replace_file(self.record_path, json.dumps(to_json(record)).encode(), Sync.ALL)
 
     def load(self) -> Record:
         try:

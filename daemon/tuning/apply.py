@@ -20,7 +20,7 @@ def apply_fixes(fixes: Sequence[tuple[str, Fix]], root: Path) -> None:
     refused = []
     try:
         for _, fix in fixes:
-            host_changes.replace_file(root / fix.file, _HEADER + fix.text)
+            host_changes.replace_with_backup(root / fix.file, _HEADER + fix.text)
         for command in {fix.reload for _, fix in fixes if fix.reload}:
             host_changes.run_checked(*command)
         for member, fix in fixes:

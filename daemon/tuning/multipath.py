@@ -5,7 +5,6 @@ The map's table does not tell, because the daemon turns queueing off below an er
 
 import math
 import re
-import shutil
 from collections import defaultdict
 from functools import cached_property
 from pathlib import Path
@@ -15,6 +14,7 @@ from mdcluster.control.remedies import MULTIPATH_TIMEOUT_S, Remedy
 from mdcluster.daemon import host_changes
 from mdcluster.daemon.tuning.fix import Fix, Stall, file_stem
 from mdcluster.host.blockdev import disks_below, read_attribute
+from mdcluster.host.programs import system_program
 
 _Section = dict[str, str]
 _FOLDER = "etc/multipath/conf.d"
@@ -62,7 +62,7 @@ class MultipathConfig:
     def _sections(self) -> defaultdict[str, list[_Section]]:
         found = defaultdict[str, list[_Section]](list)
         nesting: list[_Section] = []
-        dump = host_changes.run([shutil.which("multipath") or "/sbin/multipath", "-t"]).out
+        dump = host_changes.run([system_program("multipath"), "-t"]).out
         for line in dump.splitlines():
             key, _, value = line.strip().partition(" ")
             if value == "{":

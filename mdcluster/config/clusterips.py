@@ -8,7 +8,7 @@ A listed node becomes a voter only when a commit adds it.
 import difflib
 import hashlib
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -16,7 +16,7 @@ from mdcluster.config import errors
 from mdcluster.config.address import DEFAULT_PORT, Address, AddressError, parse_address
 from mdcluster.config.keytext import KEY_CHARS, decode_key
 from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION
-from mdcluster.host.files import read_bounded
+from mdcluster.host.files import decode_text, read_bounded
 
 CLUSTER_FILE = "/etc/clusterips"
 FILE_BYTES_MAX = 64 * 1024
@@ -228,12 +228,12 @@ class _Parser:
         if len(raw) > FILE_BYTES_MAX:
             self._add_error(0, 0, f"the file is longer than {FILE_BYTES_MAX} bytes")
             return
-        raw_lines = raw.removeprefix(b"\xef\xbb\xbf").split(b"\n")
-        for number, raw_line in enumerate(raw_lines, start=1):
+        for number, raw_line in enumerate(raw.split(b"\n"), start=1):
+            decode: Callable[[bytes], str] = decode_text if number == 1 else bytes.decode
             try:
-                yield raw_line.removesuffix(b"\r").decode("utf-8")
+                yield decode(raw_line.removesuffix(b"\r"))
             except UnicodeDecodeError as error:
-                column = len(raw_line[: error.start].decode("utf-8")) + 1
+                column = len(decode(raw_line[: error.start])) + 1
                 self._add_error(number, column, "expected UTF-8 text, found other bytes")
                 yield ""
 

@@ -13,7 +13,6 @@ import errno
 import fcntl
 import os
 import re
-import tempfile
 import uuid
 import zlib
 from dataclasses import dataclass
@@ -21,7 +20,7 @@ from pathlib import Path
 from typing import Self
 
 from mdcluster.config.errors import IdentityError, StateInUseError
-from mdcluster.host.files import read_bounded, sync_dir, write_synced
+from mdcluster.host.files import Sync, read_bounded, replace_file, sync_dir
 
 IDENTITY_FILE = "node"
 PROVISIONAL_IDENTITY_FILE = "node.begun"
@@ -97,7 +96,9 @@ def load_or_create_identity(lock: StateLock) -> Identity:
         _require_no_state(lock.state_dir)
         node = uuid.uuid4()
         try:
-            _write_atomically(path, render_identity(node))
+            data, staged = render_identity(node), f"{_TEMP_PREFIX}new"
+            replace_file(path, data, Sync.ALL, mode=0o600, staged_name=staged)
+            sync_dir(path.parent.parent)  # The state directory may be new too.
         except OSError as error:
             raise _unusable_error(path, error) from error
     return Identity(node, new=True)
@@ -156,18 +157,6 @@ def _require_no_state(state_dir: Path) -> None:
             f"{state_dir} holds state ({', '.join(map(ascii, others[:5]))}) but no identity file "
             f"{IDENTITY_FILE!r}; {_LOST_IDENTITY_ADVICE}"
         )
-
-
-def _write_atomically(path: Path, data: bytes) -> None:
-    fd, temp = tempfile.mkstemp(prefix=_TEMP_PREFIX, dir=path.parent)
-    try:
-        write_synced(fd, data)
-        os.rename(temp, path)
-    except OSError:
-        os.unlink(temp)
-        raise
-    for directory in (path.parent, path.parent.parent):  # The state directory may be new too.
-        sync_dir(directory)
 
 
 def _read_pid(fd: int) -> int:

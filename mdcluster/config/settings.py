@@ -21,7 +21,7 @@ from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION, SITES_MAX, 
 from mdcluster.config.timing_repair import timing_errors
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, allowed_range, violations
-from mdcluster.host.files import read_bounded
+from mdcluster.host.files import decode_text, read_bounded
 
 SETTINGS_FILE = "/etc/mdcluster.toml"
 FILE_BYTES_MAX = 64 * 1024
@@ -146,7 +146,7 @@ def parse_settings(data: bytes | str, file: str = SETTINGS_FILE) -> Settings:
         text = f"the file is longer than {FILE_BYTES_MAX} bytes"
         raise SettingsError([ConfigProblem(file, 0, 0, text)])
     try:
-        text = raw.decode("utf-8").removeprefix("\ufeff")  # Some editors write a byte order mark.
+        text = decode_text(raw)
     except UnicodeDecodeError as error:
         line = raw[: error.start].count(b"\n") + 1
         column = error.start - raw.rfind(b"\n", 0, error.start)

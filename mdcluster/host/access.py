@@ -1,18 +1,19 @@
 """The guard's access to the host's files, signals, clock and systemd. Tests supply a fake host."""
 
-import subprocess
+import os
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, Self, TypeVar
 
 from mdcluster.host.blockdev import read_attribute
+from mdcluster.host.programs import output_of as output_of  # noqa: PLC0414
 from mdcluster.scheduling.threads import start_call
 
 T = TypeVar("T")
 
-COMMAND_WAIT_S: Final = 30.0
 READ_WAIT_S: Final = 2.0
 
 
@@ -24,6 +25,10 @@ class Host:
     now_s: Callable[[], float]
     sleep: Callable[[float], None]
     _hanging_paths: set[Path] = field(default_factory=set)
+
+    @classmethod
+    def real(cls, root: Path = Path("/"), kill: Callable[[int, int], None] = os.kill) -> Self:
+        return cls(root, kill, output_of, time.monotonic, time.sleep)
 
     @property
     def proc(self) -> Path:
@@ -66,12 +71,3 @@ class Host:
         """Return the verb of systemd-shutdown, which replaces systemd once all units are down."""
         program, verb, *_ = *read_attribute(self.proc, "1/cmdline").split("\0"), ""
         return verb if program.endswith("/systemd-shutdown") else ""
-
-
-def output_of(*command: str) -> str:
-    """Return a command's output, or '' if it hangs. `subprocess.run` would wait for its exit."""
-    try:
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        return process.communicate(timeout=COMMAND_WAIT_S)[0].decode(errors="replace")
-    except (OSError, subprocess.TimeoutExpired):
-        return ""

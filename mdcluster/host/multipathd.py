@@ -1,11 +1,10 @@
 """Commands to multipathd, which would undo a change made to its maps in any other way."""
 
 import os
-import shutil
 from pathlib import Path
 
 from mdcluster.host.blockdev import read_attribute
-from mdcluster.host.programs import run_program
+from mdcluster.host.programs import run_program, system_program
 
 _other_devices: set[tuple[str, int]] = set()
 
@@ -32,5 +31,5 @@ def maps(sys: Path) -> list[Path]:
 
 def run(*words: str, timeout_s: float = 10) -> bool:
     """Return whether multipathd has carried out the command."""
-    command = [shutil.which("multipathd") or "/sbin/multipathd", *words]
+    command = [system_program("multipathd"), *words]
     return run_program(command, timeout_s).returncode == 0

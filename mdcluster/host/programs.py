@@ -4,6 +4,14 @@ import os
 import shutil
 import subprocess
 from collections.abc import Mapping, Sequence
+from typing import Final
+
+OUTPUT_WAIT_S: Final = 30.0
+
+
+def system_program(name: str) -> str:
+    """Return the path of a program that may be in /sbin, which the search path can lack."""
+    return shutil.which(name) or f"/sbin/{name}"
 
 
 def normal_priority_prefix(program: str, search_path: str) -> list[str]:
@@ -40,3 +48,12 @@ def run_program(
         )
     except (OSError, subprocess.SubprocessError) as error:
         return subprocess.CompletedProcess(command, 127, "", f"{command[0]}: {error}")
+
+
+def output_of(*command: str) -> str:
+    """Return a command's output, or '' if it hangs. `run_program` would wait for its exit."""
+    try:
+        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        return process.communicate(timeout=OUTPUT_WAIT_S)[0].decode(errors="replace")
+    except (OSError, subprocess.TimeoutExpired):
+        return ""

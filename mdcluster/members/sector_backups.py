@@ -20,7 +20,7 @@ from mdcluster.core.model.ranges import Ranges, intersection, overlaps
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.copies.syncs import guarded_ranges
 from mdcluster.core.rules.data_loss import sectors_to_salvage
-from mdcluster.host.files import sync_dir, write_synced
+from mdcluster.host.files import Sync, replace_file, sync_dir
 from mdcluster.md.raid import geometry_of
 from mdcluster.md.results import DriverError
 from mdcluster.md.salvage import PAGE_SECTORS, poison
@@ -111,12 +111,9 @@ class SectorBackups:
         self._folder.mkdir(mode=0o700, exist_ok=True)
         names = (self._folder / (f"{name}.{n}" if n > 1 else name) for n in count(1))
         target = next(one for one in names if not one.exists() or one.read_bytes() == data)
-        unfinished = target.with_name(f".{target.name}")
-        write_synced(unfinished, data)
-        unfinished.rename(target)
         # The backup must be durable before the sync overwrites the member's data.
-        for folder in (self._folder, self._folder.parent):
-            sync_dir(folder)
+        replace_file(target, data, Sync.ALL, staged_name=f".{target.name}")
+        sync_dir(self._folder.parent)
         return target
 
 

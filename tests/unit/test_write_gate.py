@@ -149,7 +149,7 @@ MODULES_THAT_WRITE = {
     "mdcluster/fence/process.py": "the process lock",
     "mdcluster/fence/watchdog/device.py": "the watchdog of this host",
     "mdcluster/control/server.py": "the lock beside the control socket",
-    "mdcluster/host/files.py": "write_synced, whose callers are listed here too",
+    "mdcluster/host/files.py": "replace_file, whose callers are listed here too",
     "mdcluster/hostfiles.py": "units, rules and manual pages, at installation",
     "mdcluster/failover/host/cgroups.py": "cgroup.freeze of a failover's units",
     "mdcluster/failover/host/commands.py": "markers of the agent's children, in the run directory",
@@ -163,6 +163,7 @@ MODULES_THAT_WRITE = {
     "daemon/shutdown_guard/guard.py": "the flags of network interfaces in sysfs",
     "daemon/storage_test/context.py": "what a storage test must clean up, in the state directory",
     "daemon/storage_test/marked.py": "blank LUNs that show the test's mark, never a member",
+    "daemon/host_changes.py": "configuration files of the host, for --setup and --doctor --fix",
     "daemon/tuning/apply.py": "settings in sysfs, with the administrator's consent",
     "daemon/tuning/command_timeouts.py": "the command timeout of members, in sysfs",
     "mdcluster/fence/reservations/path_admission.py": "udev's pipe and the held paths, in /run",
@@ -184,7 +185,7 @@ MODULES_THAT_WRITE = {
     "tools/pages.py": "the pages and completions of a checkout, made anew",
     "tools/output.py": "/dev/null in place of a closed stdout",
 }
-WORTH_PARSING = re.compile(r"O_(RDWR|WRONLY|APPEND)|write_(bytes|text|synced)|open\(")
+WORTH_PARSING = re.compile(r"O_(RDWR|WRONLY|APPEND)|write_(bytes|text)|replace_file|open\(")
 
 
 def test_nothing_else_opens_files_for_writing() -> None:
@@ -207,7 +208,7 @@ def _opens_for_writing(tree: ast.AST) -> bool:
             return True
         if isinstance(node, ast.Attribute) and node.attr in ("write_bytes", "write_text"):
             return True
-        if isinstance(node, ast.Call) and _name_of(node.func) == "write_synced":
+        if isinstance(node, ast.Call) and _name_of(node.func) == "replace_file":
             return True
         if isinstance(node, ast.Call) and _name_of(node.func) == "open":
             # The mode is the second argument of `open`, but the first of `Path.open`.

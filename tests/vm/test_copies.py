@@ -14,11 +14,12 @@ SAVED = "/var/lib/mdcluster/overwritten"
 DIES_IN_A_SAVE = """
 import os, sys
 from mdcluster.daemon import main
+from mdcluster.host.files import replace_file
 from mdcluster.members import sector_backups
-def write_half(path, data):
-    path.write_bytes(data[: len(data) // 2])
-    os.kill(os.getpid(), 9)
-sector_backups.write_synced = write_half
+def write_half(path, data, sync, **options):
+    os.fsync = lambda _: os.kill(os.getpid(), 9)
+    replace_file(path, data[: len(data) // 2], sync, **options)
+sector_backups.replace_file = write_half
 sys.exit(main.main())
 """
 pytestmark = pytest.mark.kernel("6.12")

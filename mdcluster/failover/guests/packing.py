@@ -27,7 +27,7 @@ from mdcluster.failover.guests.bundles import (
 )
 from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.store import Store, replace_file
+from mdcluster.failover.guests.store import Store, write_private
 from mdcluster.host.files import read_bounded, sync_dir
 
 READINGS_MAX: Final = 10
@@ -140,7 +140,7 @@ def restore_state(files: LibvirtFiles, bundle: Bundle, *, only_missing: bool) ->
     if path and contents.variables and not (only_missing and path.exists()):
         path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         parent = path.parent.stat()
-        replace_file(path, expanded(contents.variables), (parent.st_uid, parent.st_gid))
+        write_private(path, expanded(contents.variables), (parent.st_uid, parent.st_gid))
     if contents.tpm and not (only_missing and any(_tpm_files(files, domain))):
         _replace_tpm(files.tpm_directory(domain), contents)
 
@@ -155,7 +155,7 @@ def _replace_tpm(directory: Path, contents: Contents) -> None:
             one.chmod(0o711)  # swtpm runs as another user, who must pass through.
     for name, data in contents.tpm.items():
         (staged / name).parent.mkdir(mode=0o700, exist_ok=True)
-        replace_file(staged / name, expanded(data, TPM_FILE_MAX_BYTES))
+        write_private(staged / name, expanded(data, TPM_FILE_MAX_BYTES))
     sync_dir(staged)
     if os.path.lexists(directory):
         shutil.rmtree(directory)

@@ -26,7 +26,7 @@ from mdcluster.failover.guests.bundles import (
 )
 from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.model.guests import is_guest_name
-from mdcluster.host.files import read_bounded, sync_dir, write_synced
+from mdcluster.host.files import Sync, read_bounded, replace_file, sync_dir
 
 UNCOMMITTED_S: Final = 600
 """How long an unused set is kept after its last change. A command may have distributed the set, and
@@ -83,7 +83,7 @@ class Store:
             _make_private(target)
         for guest, bundle in bundles.items():
             if target != final or self.bundle(digest, guest) != bundle:
-                replace_file(target / _plain(guest), encode(bundle).encode())
+                write_private(target / _plain(guest), encode(bundle).encode())
         if target != final:
             target.rename(final)
             sync_dir(self._directory)
@@ -97,7 +97,7 @@ class Store:
     def set_applied(self, guest: str, stamp: Stamp) -> None:
         if self.applied(guest) != stamp:
             _make_private(self._marker(guest).parent)
-            replace_file(self._marker(guest), json.dumps(stamp).encode())
+            write_private(self._marker(guest), json.dumps(stamp).encode())
 
     def prune(self, kept: Container[str]) -> None:
         self._cache = {digest: one for digest, one in self._cache.items() if digest in kept}
@@ -124,21 +124,10 @@ def prune_failovers(state_dir: Path, kept: Container[str]) -> None:
             shutil.rmtree(path, ignore_errors=True)
 
 
-def replace_file(path: Path, data: bytes, owner: tuple[int, int] | None = None) -> None:
-    """Replace a file atomically and durably. `owner` has the new file's user ID and failover ID.
-
-    A symbolic link in the file's place is not followed, since QEMU's user may own the directory.
-    """
-    staged = path.with_name(f".{path.name}.{os.getpid()}")
-    staged.unlink(missing_ok=True)
-    try:
-        write_synced(os.open(staged, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), data)
-        if owner:
-            os.chown(staged, *owner, follow_symlinks=False)
-        staged.replace(path)
-    finally:
-        staged.unlink(missing_ok=True)
-    sync_dir(path.parent)
+def write_private(path: Path, data: bytes, owner: tuple[int, int] | None = None) -> None:
+    """Durably replace a file that only `owner` (a user ID and a group ID) or root may read."""
+    staged = f".{path.name}.{os.getpid()}"
+    replace_file(path, data, Sync.ALL, mode=0o600, owner=owner, staged_name=staged)
 
 
 def _make_private(directory: Path) -> None:

@@ -21,6 +21,7 @@ from mdcluster.failover.model.names import (
     spec_problems,
 )
 from mdcluster.failover.model.records import HostSetup, Spec, Trigger
+from mdcluster.host.files import Sync, replace_file
 
 _HEADER: Final = "# Written by mdclusterd --run-failover.\n[Unit]\n"
 _DROP_IN: Final = "mdcluster-failover.conf"
@@ -136,8 +137,7 @@ class UnitFiles:
                     path.unlink()
                 for path, text in wanted.items() - present.items():
                     path.parent.mkdir(exist_ok=True)
-                    (staged := path.with_name(".mdcluster.new")).write_text(text)
-                    staged.replace(path)
+                    replace_file(path, text.encode(), Sync.NOTHING, staged_name=".mdcluster.new")
                 if only_adds and await self._are_loaded(wanted.keys() - present.keys()):
                     self._reload_due.unlink()
             if self._reload_due.exists():

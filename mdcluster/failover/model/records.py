@@ -15,6 +15,7 @@ from mdcluster.control.json_records import from_json, to_json
 from mdcluster.core.model.failover import Action, Duty, GuestState, Layer, ServiceState
 from mdcluster.failover.model import layout
 from mdcluster.failover.model.restarts import is_within
+from mdcluster.host.files import Sync, replace_file
 
 UNIT_RUN_DIR: Final = Path("/run/mdcluster")
 """The run directory of an agent that systemd starts."""
@@ -314,9 +315,7 @@ class Mailbox:
             return ""
 
     def _write(self, name: str, value: object) -> None:
-        staged = self.directory / f"{name}.new"
-        staged.write_bytes(json_line(value))
-        staged.replace(self.directory / name)
+        replace_file(self.directory / name, json_line(value), Sync.NOTHING)
 
 
 def json_line(value: Any) -> bytes:

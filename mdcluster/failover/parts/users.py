@@ -8,7 +8,6 @@ import asyncio
 import logging
 import re
 import signal
-import time
 from collections.abc import Container, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -240,7 +239,7 @@ def _stack(host: Host, devices: Iterable[str]) -> Stack:
 
 
 def _guard_host(host: Host) -> guard.Host:
-    return guard.Host(host.root, host.kill, guard.output_of, time.monotonic, time.sleep)
+    return guard.Host.real(host.root, host.kill)
 
 
 def _outside(users: list[Process], units: set[str]) -> list[Process]:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.host.files import read_bounded, write_synced
+from mdcluster.host.files import Sync, read_bounded, replace_file
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,6 @@ def load_path_cache(path: Path) -> dict[DeviceId, str]:
 
 
 def save_path_cache(path: Path, paths: Mapping[DeviceId, str]) -> None:
-    new = path.with_suffix(".new")
     text = json.dumps(paths, indent=1, sort_keys=True) + "\n"
-    write_synced(new, text.encode())  # Without fsync, a power cut can leave an empty file on xfs.
-    new.replace(path)
+    # Without fsync, a power cut can leave an empty file on xfs.
+    replace_file(path, text.encode(), Sync.CONTENTS)

@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-import tempfile
 import uuid
 from pathlib import Path
 
@@ -176,7 +175,7 @@ def test_a_full_state_directory_is_tried_again(
     def full(*_: object, **__: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(tempfile, "mkstemp", full)
+    monkeypatch.setattr(os, "fsync", full)
     with pytest.raises(IdentityError, match="No space left") as caught:
         start(tmp_path)
     assert exit_code(caught.value) == EXIT_STATE_FULL

@@ -49,3 +49,41 @@ def test_reading_a_pipe_without_a_writer_times_out(
             read(str(tmp_path / "node"))
     with pytest.raises(MdclusterError, match="cannot be read: read timed out"):
         Store.open(tmp_path, fresh=False)
+
+
+@pytest.mark.parametrize(
+    ("sync", "synced"),
+    [
+        (files.Sync.NOTHING, []),
+        (files.Sync.CONTENTS, ["file.new"]),
+        (files.Sync.ALL, ["file.new", "folder"]),
+    ],
+)
+def test_a_replacement_syncs_only_what_its_caller_asks_for(tmp_path, monkeypatch, sync, synced):
+    (folder := tmp_path / "folder").mkdir()
+    seen = []
+    monkeypatch.setattr(os, "fsync", lambda fd: seen.append(Path(f"/dev/fd/{fd}").resolve().name))
+    files.replace_file(folder / "file", b"new", sync, mode=0o640)
+    assert seen == synced
+    assert [(x.read_bytes(), x.stat().st_mode & 0o777) for x in folder.iterdir()] == [
+        (b"new", 0o640)
+    ]
+
+
+def test_a_replacement_follows_no_link(tmp_path):
+    (other := tmp_path / "other").write_text("kept")
+    for name in ("file", "file.new"):
+        (tmp_path / name).symlink_to(other)
+    files.replace_file(tmp_path / "file", b"new", files.Sync.NOTHING)
+    assert (other.read_text(), (tmp_path / "file").read_text()) == ("kept", "new")
+
+
+def test_a_failed_replacement_leaves_only_the_old_file(tmp_path, monkeypatch):
+    def full(_):
+        raise OSError("no space")
+
+    (path := tmp_path / "file").write_text("old")
+    monkeypatch.setattr(os, "fsync", full)
+    with pytest.raises(OSError, match="no space"):
+        files.replace_file(path, b"new", files.Sync.ALL)
+    assert [x.read_text() for x in tmp_path.iterdir()] == ["old"]

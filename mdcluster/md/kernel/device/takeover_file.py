@@ -5,13 +5,13 @@ unreadable. So the driver notes each member that it attaches, in a file kept unt
 """
 
 import json
-import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.host.files import Sync, replace_file
 from mdcluster.md.results import DriverError
 
 FILE_BYTES_MAX: Final = 64 * 1024
@@ -50,11 +50,9 @@ def write_takeover_file(path: Path, notes: TakeoverFile) -> None:
         }
         | ({"unmarked": True} if notes.has_no_marks else {})
     )
-    fresh = path.with_name(path.name + ".new")
     try:
         path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-        fresh.write_text(text)
-        os.replace(fresh, path)
+        replace_file(path, text.encode(), Sync.NOTHING)
     except OSError as error:
         raise DriverError(f"{path} cannot be written: {error.strerror}") from None
 

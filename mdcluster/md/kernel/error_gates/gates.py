@@ -7,7 +7,6 @@ events. During an outage, a gate takes its steps as jobs of the scheduler (`prob
 import logging
 import os
 import select
-import shutil
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -17,7 +16,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from mdcluster.host.blockdev import ERROR_GATE_PREFIX
-from mdcluster.host.programs import run_program
+from mdcluster.host.programs import run_program, system_program
 from mdcluster.md.kernel.error_gates import probes
 from mdcluster.md.kernel.error_gates.device import REMOVE_WAIT_S, GateDevice
 from mdcluster.md.kernel.error_gates.probes import WAITING_GATES, Probe
@@ -68,7 +67,7 @@ def has_multipath() -> bool:
 
 
 def _modprobe(*arguments: str) -> bool:
-    command = [shutil.which("modprobe") or "/sbin/modprobe", "--all", *arguments, *MODULES]
+    command = [system_program("modprobe"), "--all", *arguments, *MODULES]
     return run_program(command, timeout_s=30).returncode == 0
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.host.file_trials import try_replacing_a_file
-from mdcluster.host.programs import run_program
+from mdcluster.host.programs import run_program, system_program
 from mdcluster.md.kernel.device.array_device import DEV
 from mdcluster.md.kernel.device.deletion import PARAMETERS
 from mdcluster.md.kernel.driver.arrays import load_md
@@ -62,7 +62,7 @@ class KernelStartTrial:
             return
         # A start leaves these modules to the kernel. It may have them built in, or find a modprobe
         # outside this daemon's container, so the lack of the program proves nothing.
-        modprobe = shutil.which("modprobe") or shutil.which("/sbin/modprobe")
+        modprobe = shutil.which(system_program("modprobe"))
         if modprobe is None or not _LOADED_MODULES.exists():
             return
         ran = run_program([modprobe, module], timeout_s=_MODPROBE_TIMEOUT_S)

@@ -51,14 +51,14 @@ async def test_a_write_in_progress_at_close_leaves_no_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(publisher, "REFRESH_S", LIMIT_S)
-    begun, go_on, replace = threading.Event(), threading.Event(), publisher._replace_atomically
+    begun, go_on, replace = threading.Event(), threading.Event(), publisher.replace_file
 
-    def slowly(path: Path, content: bytes) -> None:
+    def slowly(*args, **options) -> None:
         begun.set()
         assert go_on.wait(LIMIT_S)
-        replace(path, content)
+        replace(*args, **options)
 
-    monkeypatch.setattr(publisher, "_replace_atomically", slowly)
+    monkeypatch.setattr(publisher, "replace_file", slowly)
     copy = publisher.MdstatCopy(tmp_path, lambda: MdstatData(()))
     running = asyncio.create_task(copy.run())
     assert await asyncio.to_thread(begun.wait, LIMIT_S)

@@ -102,7 +102,7 @@ async def test_a_state_that_changes_during_a_reading_is_read_again(host, monkeyp
 
 async def test_a_damaged_bundle_is_fetched_again(hosts, digest):
     a, b = hosts
-    store.replace_file(b.state_dir / "guests/g" / digest / "web", b"{")
+    store.write_private(b.state_dir / "guests/g" / digest / "web", b"{")
     assert not b.store.bundles(digest)
     await b.fetch(a, digest)
     assert b.store.bundles(digest) == a.store.bundles(digest)
