@@ -19,6 +19,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.view import NodeView
 from mdcluster.daemon import keys
+from mdcluster.daemon.timings import level_refusal
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.hello import Hello
 from mdcluster.mesh.mesh import Mesh
@@ -56,6 +57,7 @@ class Peers:
             on_up=self._handle_peer_up,
             on_down=lambda node, _reason: runtime.peer_down(node),
             committed_name=self._voter_name,
+            level_refusal=lambda peer: level_refusal(view().cluster, peer),
             key=key,
         )
         runtime.on_bootstrapped = self._announce_cluster_uuid

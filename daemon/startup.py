@@ -22,10 +22,11 @@ from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
+from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.timing import digest
+from mdcluster.core.upgrade import offered_level
 from mdcluster.daemon.fencing import ReloadableFenceChain, start_fencing
 from mdcluster.daemon.leave_record_writer import write_leave_records
 from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
@@ -70,7 +71,7 @@ from mdcluster.write_gate import WriteGate
 
 log = logging.getLogger("mdcluster.daemon")
 
-PROTOCOL_VERSIONS = (FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL)
+PROTOCOL_VERSIONS = (FLOOR_FEATURE_LEVEL, MAX_FEATURE_LEVEL)
 """The lowest and highest wire protocol version. See `tests/unit/wire/test_formats.py`."""
 CLOSE_DEADLINE_S = 5.0
 
@@ -132,13 +133,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     _refuse_unknown_arrays(settings, driver)
     config = _node_config(live, me, store, opened_driver, inherited, lambda: disks.is_writing())  # noqa: PLW0108
     node = Node(config, _stored_state(store, lease_before_ms), boottime_ms())
-    if (level := node.stable_state.cluster.level) > config.feature_level_max:
-        log.warning(
-            "[policy] feature_level_max is %d, but the cluster has already reached level %d and "
-            "cannot go back; remove or raise the setting",
-            config.feature_level_max,
-            level,
-        )
+    _warn_of_useless_hold(config, node.stable_state.cluster)
     driver.postpone_gates(until=lambda: node.stable_state.cluster.supports(Feature.ERROR_GATES))
     journal = TimedJournal(store, str(store.path))
     timing = settings.timing
@@ -356,6 +351,20 @@ def _node_config(
         path_retry_ms=policy.path_retry_ms if opened.has_error_gates else None,
         re_add_delay_ms=policy.re_add_delay_ms if re_adds else None,
         re_add_only_after_site_loss=not policy.auto_re_add,
+    )
+
+
+def _warn_of_useless_hold(config: NodeConfig, cluster: ClusterState) -> None:
+    if cluster.level > config.feature_level_max:
+        why = f"the cluster has already reached level {cluster.level} and cannot go back"
+    elif offered_level(config, cluster) > config.feature_level_max:
+        why = f"this release cannot hold a cluster below level {FLOOR_FEATURE_LEVEL}"
+    else:
+        return
+    log.warning(
+        "[policy] feature_level_max is %d, but %s; remove or raise the setting",
+        config.feature_level_max,
+        why,
     )
 
 

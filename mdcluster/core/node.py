@@ -648,7 +648,8 @@ class Node:
             return
         change = NoteBadSectors(ev.array, found)
         allowed = (
-            self.election.is_voter and required_level(change) <= self.stable_state.cluster.level
+            self.election.is_voter
+            and required_level(change) <= self.stable_state.cluster.usable_level
         )
         # If this proposal is skipped, the next failed read of these sectors reports them again.
         if allowed and len(self.proposer.pending) < PROPOSALS_MAX // 2:

@@ -1,10 +1,14 @@
 """Rolling upgrades and online changes of timings.
 
 * The writer raises the feature level once every node is connected and offers the new level.
-* A node with `feature_level_max` offers no higher level, as an earlier release would. So one such
-  node holds the whole cluster, under a writer of any release, and keeps the way back open. The
-  setting never lowers a level that the cluster has reached.
-* A change that needs a higher level than the committed one is refused.
+* A cluster that is stored below the floor uses the floor's records at once. Its stored level rises
+  like any other. A node never raises it alone, or one commit version would have two states.
+* No node offers a level below the floor. Below the floor, a daemon of the previous release would
+  still act on the stored level, so only daemons of this release connect there.
+* A node with `feature_level_max` offers no higher level, as the previous release would. So one such
+  node holds the whole cluster, under a writer of either release, and keeps the way back open. The
+  setting never lowers a level that the cluster has reached, and holds none below the floor.
+* A change that needs a higher level than the cluster may use is refused.
 * A node follows the timings of the newest cluster entry that it has stored.
 * The writer begins a change of timings once the settings files of all voters agree. It completes
   the change once every node has stored both old and new timings, and all earlier leases have ended.
@@ -25,7 +29,7 @@ from mdcluster.core.messages import NodeProfile
 from mdcluster.core.model.changes import Change, Reconfigure
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.cures import steps_to_raise_level
-from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL, required_level
+from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL, MAX_FEATURE_LEVEL, required_level
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.waits import Wait, WaitCause
@@ -37,7 +41,26 @@ TIMER = "profile"
 
 
 def offered_level(config: NodeConfig, cluster: ClusterState) -> int:
-    return max(config.feature_level_max, cluster.level)
+    """Return the highest feature level that this node offers to its peers."""
+    if cluster.is_below_floor:
+        return MAX_FEATURE_LEVEL
+    return max(config.feature_level_max, cluster.usable_level)
+
+
+def offered_levels(config: NodeConfig, cluster: ClusterState) -> tuple[int, int]:
+    """Return the lowest and the highest feature level that this node offers to its peers."""
+    lowest = MAX_FEATURE_LEVEL if cluster.is_below_floor else cluster.usable_level
+    return lowest, offered_level(config, cluster)
+
+
+def peer_acts_below_floor(cluster: ClusterState, lowest: int, *, has_cluster: bool) -> bool:
+    """Return whether a peer whose offer begins at `lowest` would act on a level below the floor.
+
+    Only an earlier release offers such a level. That is harmless if this node can give it a
+    cluster entry at the floor, or if both nodes are new and will agree on their first level.
+    """
+    is_new_cluster = not (cluster.uuid or has_cluster)
+    return max(lowest, cluster.level) < FLOOR_FEATURE_LEVEL and not is_new_cluster
 
 
 def why_needs_upgrade(
@@ -47,10 +70,10 @@ def why_needs_upgrade(
     holders: Callable[[int], Collection[str]] = lambda _: (),
 ) -> str:
     """Return why the feature level forbids `changes`, or ''. `behind` names the outdated nodes."""
-    if cluster.level >= MAX_FEATURE_LEVEL or not cluster.uuid:
+    if cluster.usable_level >= MAX_FEATURE_LEVEL or not cluster.uuid:
         return ""
     level = required_level(tuple(x for x in changes if not isinstance(x, Reconfigure)))
-    if level <= cluster.level:
+    if level <= cluster.usable_level:
         return ""
     step = steps_to_raise_level(behind(level), holders(level)) or "try again in a moment"
     cause = f"this needs feature level {level}, and the cluster is at {cluster.level}"
@@ -188,8 +211,8 @@ class Upgrade:
 
     def with_initial_level(self, entry: Entry) -> Entry:
         """Give the first cluster entry the highest feature level that all known nodes support."""
-        level = min(self.feature_levels.values())
-        if level == FIRST_FEATURE_LEVEL or not isinstance(entry.state, ClusterState):
+        if not isinstance(entry.state, ClusterState):
             return entry
+        level = min(self.feature_levels.values())
         state = replace(entry.state, level=level, timing=committed_values(self._local_timing))
         return replace(entry, state=state)

@@ -88,8 +88,9 @@ def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | MeshRefusa
         return MeshRefusal(
             RefusalReason.VERSION,
             f"protocol versions {low} to {high} and {versions[0]} to {versions[1]} do not "
-            "overlap; upgrade mdcluster on the node with the lower numbers, or remove its "
-            "[policy] feature_level_max",
+            "overlap, so the node with the lower numbers is too old to connect; stop mdclusterd "
+            "there, install the other node's release, and start it again. If it already has that "
+            "release, remove its [policy] feature_level_max instead",
         )
     try:
         greeting = _CODEC.decode_as(Greeting, frame[_HELLO_HEADER.size :])

@@ -71,15 +71,21 @@ class Mesh:
         on_message: OnMessage,
         on_up: OnUp,
         on_down: OnDown,
+        level_refusal: Callable[[Hello], MeshRefusal | None],
         committed_name: Callable[[str], str] = lambda _node: "",
         limits: MeshLimits | None = None,
         log: logging.Logger | None = None,
         key: KeyPair | None = None,
     ) -> None:
-        """`committed_name` returns the name that the cluster's state has for a node UUID, or ''."""
+        """`committed_name` returns the name that the cluster's state has for a node UUID, or ''.
+        `level_refusal` returns why the cluster's stored feature level forbids a peer, or None."""
         self.limits = limits or MeshLimits()
         self.roster = Roster(
-            Greeting(me, secrets.randbits(64)), committed_name, key=key, own_keys=spec.keys
+            Greeting(me, secrets.randbits(64)),
+            committed_name,
+            level_refusal,
+            key=key,
+            own_keys=spec.keys,
         )
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._own_spec = spec

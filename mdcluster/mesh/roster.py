@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from mdcluster.config.keystore import KeyPair
-from mdcluster.mesh.hello import Greeting, find_mismatch
+from mdcluster.mesh.hello import Greeting, Hello, find_mismatch
 from mdcluster.mesh.refusals import MeshRefusal, RefusalReason
 from mdcluster.mesh.resolve import canonical_ip
 from mdcluster.mesh.tcp import NO_ENDPOINT, Endpoint, format_endpoint
@@ -236,7 +236,8 @@ class Roster:
     """All peers by name, and the rules for accepting their connections."""
 
     own_greeting: Greeting
-    committed_name: Callable[[str], str] = lambda _node: ""
+    committed_name: Callable[[str], str]
+    level_refusal: Callable[[Hello], MeshRefusal | None]
     peers: dict[str, Peer] = field(default_factory=dict)
     key: KeyPair | None = None
     own_keys: tuple[str, ...] = ()
@@ -288,8 +289,10 @@ class Roster:
         """
         hello = greeting.hello
         name = hello.name
-        if refusal := find_mismatch(self.own_greeting.hello, hello) or self._refuse_if_own_uuid(
-            greeting, dialled
+        if refusal := (
+            find_mismatch(self.own_greeting.hello, hello)
+            or self.level_refusal(hello)
+            or self._refuse_if_own_uuid(greeting, dialled)
         ):
             return refusal
         if dialled is not None:

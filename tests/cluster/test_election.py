@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import NodeArgs, ReloadArgs, Verb
-from mdcluster.runtime.journal.store import FIRST_FORMAT_HEADER
+from mdcluster.runtime.journal.store import NEW_JOURNAL_HEADER
 from tests.cluster.support import fork_server
 from tests.cluster.support.admin import InProcessMdcadm
 from tests.cluster.support.harness import DAEMON, TIMEOUT_S, Cluster, free_ports, until_readable
@@ -19,7 +19,7 @@ from tests.cluster.support.traced import FULL_SPEED, TracedCluster
 
 pytestmark = pytest.mark.cluster
 
-FULL_JOURNAL_BYTES = len(FIRST_FORMAT_HEADER) + 102
+FULL_JOURNAL_BYTES = len(NEW_JOURNAL_HEADER) + 102
 """A journal size with room for the start-up records, but not for a persisted term and vote."""
 
 

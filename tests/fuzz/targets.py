@@ -99,7 +99,7 @@ def control_seeds():
 
 def parse_journal(data):
     """Parse the data as a whole journal, as the tail of a valid journal, and as a frame payload."""
-    start = store.FIRST_FORMAT_HEADER + b"".join(store._frame(n, EMPTY_BATCH) for n in (1, 2))
+    start = store.NEW_JOURNAL_HEADER + b"".join(store._frame(n, EMPTY_BATCH) for n in (1, 2))
     for file in (data, start + data):
         with suppress(store.StoreError):
             store._load(Path("journal"), file)
@@ -115,7 +115,7 @@ def journal_seeds():
     return [
         *batches,
         store._frame(3, batches[0]),
-        store.FIRST_FORMAT_HEADER + store._frame(1, batches[0]),
+        store.NEW_JOURNAL_HEADER + store._frame(1, batches[0]),
     ]
 
 

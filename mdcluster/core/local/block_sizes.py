@@ -26,7 +26,7 @@ class BlockSizes:
 
     def propose(self) -> None:
         for change in list(self._changes_to_propose.values()):
-            if required_level(change) <= self._stable_state.cluster.level:
+            if required_level(change) <= self._stable_state.cluster.usable_level:
                 del self._changes_to_propose[change.array]
                 # If the writer refuses, `on_applied` proposes again after the array's next commit.
                 self._proposer.propose_internal(change, lambda *_: None)

@@ -10,7 +10,7 @@ from typing import ClassVar
 from mdcluster.core.model import failover
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, added
+from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, FLOOR_FEATURE_LEVEL, added
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId, TimingValues
 
 
@@ -97,8 +97,18 @@ class ClusterState:
     drained: tuple[str, ...] = added((), since=7)  # the voters that take no failover
     failed_fences: tuple[FailedFence, ...] = added((), since=9)
 
+    @property
+    def is_below_floor(self) -> bool:
+        """Whether a node that is not connected may still run a release that is too old to join."""
+        return bool(self.uuid) and self.level < FLOOR_FEATURE_LEVEL
+
+    @property
+    def usable_level(self) -> int:
+        """The highest feature level whose records every connected node can read."""
+        return max(self.level, FLOOR_FEATURE_LEVEL)
+
     def supports(self, feature: Feature) -> bool:
-        """Return whether the cluster has reached the feature level that `feature` needs."""
+        """Return whether the cluster has committed the feature level that `feature` needs."""
         return feature.exists_at(self.level)
 
     def restart_of(self, incarnation: Incarnation) -> Restart | None:

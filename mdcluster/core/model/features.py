@@ -4,6 +4,9 @@ One number is the protocol version, the journal format and the feature level. A 
 fields declared with `added`, and a new message or change class declares `SINCE`. The cluster
 commits a higher level once every node supports it, and uses nothing of that level before. A record
 is encoded under its class name, so a renamed class declares `TAG` to keep its released tag.
+
+A daemon connects only to peers that have at least the floor, which is the previous release's level.
+So a cluster that is stored below the floor may use everything up to the floor.
 """
 
 from dataclasses import field, fields, is_dataclass
@@ -11,6 +14,8 @@ from typing import TypeVar
 
 FIRST_FEATURE_LEVEL = 2
 """The feature level of the first release, whose records every later release can read."""
+FLOOR_FEATURE_LEVEL = 9
+"""The feature level of the previous release, and the lowest that this program offers to a peer."""
 MAX_FEATURE_LEVEL = 9
 """The highest feature level that this program supports."""
 
@@ -20,7 +25,7 @@ T = TypeVar("T")
 def added(default: T, *, since: int = 3, optional: bool = False) -> T:
     """Declare a field that was appended to its record at feature level `since`.
 
-    The field must keep its default until the cluster has that level. An `optional` field may be
+    The field must keep its default until the cluster may use that level. An `optional` field may be
     set earlier, and is left out of messages to older peers.
     """
     return field(default=default, metadata={"since": since, "optional": optional})

@@ -32,7 +32,12 @@ from typing import ClassVar
 
 from mdcluster.core.model.array import LeaveRecord
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
-from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL, added
+from mdcluster.core.model.features import (
+    FIRST_FEATURE_LEVEL,
+    FLOOR_FEATURE_LEVEL,
+    MAX_FEATURE_LEVEL,
+    added,
+)
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion
 from mdcluster.core.quorum.stable_state import without_released
 from mdcluster.errors import MdclusterError
@@ -44,15 +49,15 @@ from mdcluster.wire.errors import FeatureLevelError, WireError
 
 JOURNAL = "journal"
 NEWEST_FORMAT = MAX_FEATURE_LEVEL
-"""The newest journal format. A journal keeps the oldest format that can hold its records, so that
-the previous release can read it until the cluster's feature level rises."""
+"""The newest journal format. The previous release can read a journal until the cluster's feature
+level rises above the floor. An older release can read it until this one stores an entry."""
 
 
 def _file_header(format_: int) -> bytes:
     return f"mdcjrnl{format_} {VERSION}\n".encode()
 
 
-FIRST_FORMAT_HEADER = _file_header(FIRST_FEATURE_LEVEL)
+NEW_JOURNAL_HEADER = _file_header(FLOOR_FEATURE_LEVEL)
 MAGIC = b"MDCF"
 COMPACT_AFTER_BYTES = 1024 * 1024
 COMPACT_AFTER_RECORDS = 4096
@@ -184,7 +189,7 @@ class Store:
         self.contents = contents
         self.torn_write_warning = torn_write_warning
         self.compactions = 0
-        self._format = FIRST_FEATURE_LEVEL
+        self._format = FLOOR_FEATURE_LEVEL
         self._fd = -1
         self._end_offset = 0
         self._frame_number = 0
@@ -269,10 +274,11 @@ class Store:
     def _upgrade_format(self, records: Sequence[Record]) -> None:
         """Raise the file's format if the records or the cluster's feature level need a newer one.
         The header is rewritten with these records, so an older program refuses the journal."""
-        for record in records:
-            state = record.entry.state if isinstance(record, EntryRecord) else None
-            if isinstance(state, ClusterState) and state.level > self._format:
-                self._format, self._rewrite_due = state.level, True
+        for state in (record.entry.state for record in records if isinstance(record, EntryRecord)):
+            # Any entry may use the floor's fields, and an older format would drop optional ones.
+            level = state.usable_level if isinstance(state, ClusterState) else FLOOR_FEATURE_LEVEL
+            if level > self._format:
+                self._format, self._rewrite_due = level, True
         while self._format < NEWEST_FORMAT:
             try:
                 _codec(self._format).encode(Batch(tuple(records)))

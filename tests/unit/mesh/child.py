@@ -23,6 +23,7 @@ async def run(number: int, boot_count: int, peer: int, peer_port: int) -> None:
         on_message=echo,
         on_up=lambda _: None,
         on_down=lambda *_: None,
+        level_refusal=lambda _peer: None,
         limits=LIMITS,
     )
     await mesh.start()

@@ -99,6 +99,7 @@ class Node:
             on_message=lambda node, payload: self.inbox.append((node, payload)),
             on_up=self._on_up,
             on_down=self._on_down,
+            level_refusal=lambda _peer: None,
             limits=limits,
             log=log,
             key=key,

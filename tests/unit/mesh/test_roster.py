@@ -14,7 +14,7 @@ from tests.unit.mesh.kit import hello, uuid_of
 def test_a_copy_of_a_voter_is_not_let_in_under_another_name() -> None:
     """Only the name reveals a clone of an absent node. A rename drops the old name and passes."""
     owners = {uuid_of(2): "n2"}
-    known = Roster(Greeting(hello(1), 1), lambda node: owners.get(node, ""))
+    known = Roster(Greeting(hello(1), 1), lambda node: owners.get(node, ""), lambda _peer: None)
     copy = Greeting(hello(2, name="n3"), 7)
     for name in ("n2", "n3"):
         known.peers[name] = Peer(PeerSpec(name, (("127.0.0.1", 1),)), 1)
@@ -28,7 +28,7 @@ def test_a_copy_of_a_voter_is_not_let_in_under_another_name() -> None:
 
 def test_a_peer_whose_clusterips_entry_has_changed_is_dialled_anew() -> None:
     """A connection dialled before a reload of clusterips belongs to a peer record that is gone."""
-    known = Roster(Greeting(hello(1), 1), lambda _node: "")
+    known = Roster(Greeting(hello(1), 1), lambda _node: "", lambda _peer: None)
     before, now = (Peer(PeerSpec("n2", (("127.0.0.1", port),)), 1) for port in (1, 2))
     known.peers["n2"] = now
     answer = Greeting(hello(2), 7)

@@ -15,8 +15,8 @@ from mdcluster.core.model.cluster import ClusterState, Entry, HardState, Voter
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.runtime.journal import store as store_module
 from mdcluster.runtime.journal.store import (
-    FIRST_FORMAT_HEADER,
     MAGIC,
+    NEW_JOURNAL_HEADER,
     EntryRecord,
     HardStateRecord,
     Record,
@@ -153,7 +153,7 @@ def test_a_file_that_is_no_journal_is_refused(tmp_path: Path, content: bytes) ->
 def test_a_journal_of_another_format_is_left_alone_and_both_versions_named(
     tmp_path: Path, head: bytes, maker: str
 ) -> None:
-    other = write_journal(tmp_path, [hard_state_record(7)]).replace(FIRST_FORMAT_HEADER, head, 1)
+    other = write_journal(tmp_path, [hard_state_record(7)]).replace(NEW_JOURNAL_HEADER, head, 1)
     (tmp_path / "journal").write_bytes(other)
     text = rf"\(mdcluster {maker}\); this is mdcluster {VERSION}, .*Nothing was changed"
     with pytest.raises(StoreError, match=text):
@@ -175,11 +175,11 @@ def test_a_journal_of_the_same_format_is_read_whichever_version_made_it(tmp_path
 def test_a_journal_truncated_before_its_hard_state_is_refused(tmp_path: Path) -> None:
     """A new journal appears by rename, so no crash explains this. The node could vote twice."""
     whole = write_journal(tmp_path, [StartRecord(1, 500), hard_state_record(3, NODE)])
-    second = whole.index(MAGIC, len(FIRST_FORMAT_HEADER) + 1)
+    second = whole.index(MAGIC, len(NEW_JOURNAL_HEADER) + 1)
     for end in (
-        len(FIRST_FORMAT_HEADER) - 1,
-        len(FIRST_FORMAT_HEADER),
-        len(FIRST_FORMAT_HEADER) + 7,
+        len(NEW_JOURNAL_HEADER) - 1,
+        len(NEW_JOURNAL_HEADER),
+        len(NEW_JOURNAL_HEADER) + 7,
         second,
         len(whole) - 1,
     ):
@@ -297,7 +297,7 @@ def test_outdated_records_are_compacted_away(
 
 def test_a_crash_during_compaction_leaves_the_old_journal(tmp_path: Path) -> None:
     write_journal(tmp_path, [hard_state_record(7)])
-    (tmp_path / ".journal.new").write_bytes(FIRST_FORMAT_HEADER + b"half")
+    (tmp_path / ".journal.new").write_bytes(NEW_JOURNAL_HEADER + b"half")
     assert reopened(tmp_path).contents.hard_state == HardState(7, None)
     assert not (tmp_path / ".journal.new").exists()
 
