@@ -118,8 +118,8 @@ async def start_fencing(
     driver: Driver,
     registry: DeviceRegistry,
     feed: Callable[[Event], None],
-    addresses: Callable[[str], Iterable[Address]] = lambda _: (),
-    disks: MemberDisks | None = None,
+    addresses: Callable[[str], Iterable[Address]],
+    disks: MemberDisks,
 ) -> tuple[ReloadableFenceChain, MemberReservations | None]:
     """Start the fencing tasks, which end with `owned`. Call this before connecting to peers."""
     observer = _FenceObserver(feed)
@@ -158,7 +158,7 @@ async def start_fencing(
             is_host_up=lambda name: host_answers(addresses(name)),
             abort=settings.fence.preempt_abort,
             has_rebooted=lambda incarnation: node.liveness.is_replaced(incarnation),  # noqa: PLW0108
-            require_member=partial(require_member, registrations, disks) if disks else None,
+            require_member=partial(require_member, registrations, disks),
         )
         # Register reservation keys for inherited arrays. Other arrays register when they start.
         if driver.in_use:

@@ -68,9 +68,9 @@ class Frontend:
         core: Core,
         effects: EffectHandlers,
         network: Network,
-        more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
-        more_advice: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
-        facts: FactSource | None = None,
+        more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]],
+        more_advice: Sequence[Callable[[], Awaitable[list[Finding]]]],
+        facts: FactSource,
     ) -> None:
         self._more_checks, self._more_advice, self._facts = more_checks, more_advice, facts
         self._live_config, self._core, self._effects, self._network = (
@@ -136,14 +136,13 @@ class Frontend:
         proposals = Proposals(access, builder, mdstat.show, snapshots, forks, lookout)
         shutdown = Shutdown(runtime.wait_exchange, view, driver, service.request_stop)
         events_after, stall_ms = history.entries_after, self._effects.fencing.stall_ms
-        renewal = [partial(_renew_facts, forecast)] if forecast else []
         checker = NodeChecker(
             live.snapshot,
             view,
             disks.registry,
             self._live_findings,
             self._more_checks,
-            [*self._more_advice, self._watchdog_advice, *renewal],
+            [*self._more_advice, self._watchdog_advice, partial(_renew_facts, forecast)],
             lambda: self._effects.fencing.agent,
         )
         bundle = SupportBundle(live.snapshot, queries.metrics_snapshot, events_after)
@@ -199,9 +198,7 @@ class Frontend:
 
     def _start_forecast(
         self, owned: AsyncExitStack, access: NodeAccess
-    ) -> tuple[ForecastMonitor, Lookout] | tuple[None, None]:
-        if self._facts is None:
-            return None, None
+    ) -> tuple[ForecastMonitor, Lookout]:
         env = self._core.node.env
         exchange = FactExchange(access.runtime, access.view_without_waits, self._facts)
         forecast = ForecastMonitor(access, exchange, lambda: (env.config, env.timing))

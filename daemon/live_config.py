@@ -23,7 +23,7 @@ class DaemonConfig:
     clusterips: Path
     cluster_file: ClusterFile
     own_node: NodeLine
-    read_settings: Callable[[], Settings] = Settings
+    read_settings: Callable[[], Settings]
     reset_timing: bool = False
     settings_file: Path | None = None
 

@@ -60,9 +60,9 @@ class NodeChecker:
         view: Callable[[], NodeView],
         registry: DeviceRegistry,
         live_findings: Callable[[], list[Finding]],
-        more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
-        more_advice: Sequence[Callable[[], Awaitable[list[Finding]]]] = (),
-        running_agent: Callable[[], AgentFence | None] = lambda: None,
+        more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]],
+        more_advice: Sequence[Callable[[], Awaitable[list[Finding]]]],
+        running_agent: Callable[[], AgentFence | None],
     ) -> None:
         self._running_agent = running_agent
         self._more_checks, self._more_advice = more_checks, more_advice
@@ -153,7 +153,7 @@ class NodeChecker:
         agent, view = settings.fence.agent, self._view()
         if agent is None or view.role == "spectator":
             return ()
-        fence, names = AgentFence(agent, 0, read_agent_metadata=True), node_names(view)
+        fence, names = AgentFence.for_queries(agent), node_names(view)
         alive = {names.get(node) for node in view.up - view.suspects}
         peers = sorted(agent.nodes.keys() - {view.name}, key=lambda name: (name < view.name, name))
         if not agent.verify:  # With `verify` off, the agent may be unable to report power states.

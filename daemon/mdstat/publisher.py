@@ -51,9 +51,9 @@ class MdstatCopy:
         self,
         run_dir: Path,
         get_arrays: Callable[[], MdstatData],
-        bind: Path | None = None,
+        bind: Path | None,
         *,
-        has_error_gates: bool = False,
+        has_error_gates: bool,
     ) -> None:
         self._file = run_dir / "mdstat"
         self._get_arrays = get_arrays

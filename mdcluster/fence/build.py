@@ -18,8 +18,8 @@ from mdcluster.host.programs import run_program
 
 def build_providers(
     settings: Settings,
-    observer: FenceObserver | None = None,
-    reservation: FenceProvider | None = None,
+    observer: FenceObserver,
+    reservation: FenceProvider | None,
 ) -> list[FenceProvider]:
     """Return the fencing methods in the order to try. `reservation` is None outside the daemon."""
     makers: dict[str, Callable[[], FenceProvider | None]] = {
@@ -33,10 +33,10 @@ def build_providers(
     return [provider for provider in made if provider is not None]
 
 
-def _build_agent_fence(settings: Settings, observer: FenceObserver | None) -> AgentFence:
+def _build_agent_fence(settings: Settings, observer: FenceObserver) -> AgentFence:
     assert settings.fence.agent is not None, "the settings were checked"
     settle = partial(settle_ms, settings)
-    return AgentFence(settings.fence.agent, settle, observer=observer, read_agent_metadata=True)
+    return AgentFence(settings.fence.agent, settle, observer)
 
 
 def settle_ms(settings: Settings) -> int:

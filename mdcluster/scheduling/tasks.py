@@ -45,8 +45,8 @@ class Kind(Enum):
 
 @dataclass(slots=True)
 class _Supervision:
-    """The state of one event loop. Tasks start deep inside drivers and links, which are released
-    classes, so they find this state through their loop instead of through an argument."""
+    """The state of one event loop. Tasks start deep inside drivers and links,
+    so they find this state through their loop instead of through an argument."""
 
     tasks: dict[asyncio.Task[Any], Kind] = field(default_factory=dict)
     failing: set[asyncio.Task[Any]] = field(default_factory=set)

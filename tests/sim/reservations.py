@@ -15,9 +15,9 @@ from mdcluster.core.writer.reservations import preemption_targets
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.provider import FenceObserver
 from mdcluster.fence.reservations.commands import ReservationError
-from mdcluster.fence.reservations.provider import ReservationFence
 from mdcluster.members.errors import MembersError
 from mdcluster.scheduling.workers import IoTimeoutError
+from tests.support.fence_builders import build_reservation_fence
 
 WRITE_SETTLE_US = 5_000_000
 HANG_MAX_US = 1_000_000
@@ -82,8 +82,14 @@ class Targets:
 
     def provider(self, host, timing):
         keys, targets = _Keys(self, host), partial(preemption_targets, host.core)
-        return ReservationFence(
-            keys, targets, keys.find, timing, Observer(host), host.clock_ms, keys.is_host_up
+        return build_reservation_fence(
+            keys,
+            targets,
+            keys.find,
+            timing,
+            Observer(host),
+            clock_ms=host.clock_ms,
+            is_host_up=keys.is_host_up,
         )
 
     def check_fenced(self, victim, devices):

@@ -9,10 +9,10 @@ from mdcluster.core.timing import Timing
 from mdcluster.core.writer.reservations import PreemptionTargets
 from mdcluster.fence.provider import FenceObserver
 from mdcluster.fence.reservations.commands import ReservationError
-from mdcluster.fence.reservations.provider import ReservationFence
 from mdcluster.fence.reservations.registrations import Registrations
 from mdcluster.fence.reservations.status import ReservationStatus
 from mdcluster.scheduling.clock import boottime_ms
+from tests.support.fence_builders import build_reservation_fence
 
 
 @dataclass
@@ -119,6 +119,7 @@ class San:
             self.root / name,
             members_in_use=lambda: in_use,
             knows_writer=lambda: admitted,
+            reserve_all_members=False,
             make_lun=lambda path: FakeLun(self.disks[path], initiator or name, path),
         )
 
@@ -134,8 +135,15 @@ class San:
             tuple(self.disks), resync_sources=frozenset({self.d1}), arrays=arrays
         )
         self.writer = self.daemon(name)
-        return ReservationFence(
-            self.writer, lambda _: targets, find, Timing(), FenceObserver(), clock, is_up, abort
+        return build_reservation_fence(
+            self.writer,
+            lambda _: targets,
+            find,
+            Timing(),
+            FenceObserver(),
+            clock_ms=clock,
+            is_host_up=is_up,
+            abort=abort,
         )
 
     def registered(self):

@@ -36,7 +36,7 @@ def run(command: Command, client: Client, output: Output) -> int:
         raise MdclusterError(f"{path} does not exist; name the settings file with --config")
     if agent is None:
         raise MdclusterError(f"{path} has no [fence.agent]; mdcadm --doctor tests the rest")
-    fence = AgentFence(agent, 0, read_agent_metadata=True)
+    fence = AgentFence.for_queries(agent)
     if refusal := (asyncio.run(fence.metadata()) or AgentMetadata()).why_unusable(agent):
         raise MdclusterError(refusal)
     nodes = queries.status(client).nodes

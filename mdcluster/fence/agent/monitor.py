@@ -54,11 +54,11 @@ class AgentMonitor:
         connected_nodes: Callable[[], Collection[str]],
         term: Callable[[], int],
         clock_ms: Callable[[], int],
-        watched_nodes: Callable[[], Collection[str]] = tuple,
-        logins: Logins | None = None,
-        turn_ms: int = TURN_MS,
+        watched_nodes: Callable[[], Collection[str]],
+        logins: Logins,
+        turn_ms: int,
     ) -> None:
-        self._logins = logins or Logins(str, clock_ms)
+        self._logins = logins
         self._turn_ms = turn_ms
         self._query_status = query_status
         self._connected_nodes = connected_nodes

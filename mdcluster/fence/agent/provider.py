@@ -23,7 +23,7 @@ import os
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 from tenacity import AsyncRetrying, retry_if_result, stop_after_delay, wait_exponential
 
@@ -32,14 +32,14 @@ from mdcluster.config.flat_settings import secret_options, without_secrets
 from mdcluster.core.backoff import doubled
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.fence.agent.logins import logins_of
+from mdcluster.fence.agent.logins import Logins, logins_of
 from mdcluster.fence.agent.metadata import (
     METADATA_TIMEOUT_S,
     AgentMetadata,
     read_metadata,
     seconds_as_ms,
 )
-from mdcluster.fence.agent.monitor import STATUS_OFF, STATUS_ON, AgentMonitor
+from mdcluster.fence.agent.monitor import STATUS_OFF, STATUS_ON, TURN_MS, AgentMonitor
 from mdcluster.fence.program import RunResult, run_bounded
 from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, reason_to_postpone
 from mdcluster.scheduling.clock import boottime_ms
@@ -72,8 +72,8 @@ class _PowerOff:
 class AgentFence:
     """Fences a node by running a fence agent, such as `fence_ipmilan`, to power its host off.
 
-    `settle_ms` is how long a host's writes can still land after its power-off, or a function that
-    returns this time. `read_agent_metadata` checks the agent's `action=metadata` before any fence.
+    `settle_ms` returns how long a host's writes can still land after its power-off.
+    The agent's `action=metadata` is checked before any fence.
     """
 
     name = "agent"
@@ -81,17 +81,15 @@ class AgentFence:
     def __init__(
         self,
         agent: AgentSettings,
-        settle_ms: int | Callable[[], int],
+        settle_ms: Callable[[], int],
+        observer: FenceObserver,
         clock_ms: Callable[[], int] = boottime_ms,
-        *,
-        observer: FenceObserver | None = None,
-        read_agent_metadata: bool = False,
     ) -> None:
         self._agent = agent
-        self._settle_ms = settle_ms if callable(settle_ms) else lambda: settle_ms
+        self._settle_ms = settle_ms
         self._clock_ms = clock_ms
-        self._observer = observer or FenceObserver()
-        self._metadata = None if read_agent_metadata else AgentMetadata()
+        self._observer = observer
+        self._metadata: AgentMetadata | None = None
         self._has_read_metadata = False
         self.logins = logins_of(agent, clock_ms)
         self._monitor: AgentMonitor | None = None
@@ -99,6 +97,11 @@ class AgentFence:
         self._power_offs: dict[Incarnation, _PowerOff] = {}
         self._failed_attempts: dict[Incarnation, _FailedAttempt] = {}
         self._power_on_tasks: dict[str, asyncio.Task[RunResult]] = {}
+
+    @classmethod
+    def for_queries(cls, agent: AgentSettings) -> Self:
+        """Return a provider for a check, which asks for statuses and fences no node."""
+        return cls(agent, lambda: 0, FenceObserver())
 
     @property
     def deadline_s(self) -> float:
@@ -130,14 +133,18 @@ class AgentFence:
         if before.command == now.command:
             self._metadata = metadata
             if monitor is not None:
-                self._monitor = AgentMonitor(self.status, tuple, int, self._clock_ms)
+                clock_ms = self._clock_ms
+                # This monitor never runs. It holds the results until `monitor` replaces it.
+                self._monitor = AgentMonitor(
+                    self.status, tuple, int, clock_ms, tuple, Logins(str, clock_ms), TURN_MS
+                )
                 self._monitor.copy_results_from(monitor, same)
 
     async def monitor(
         self,
         connected: Callable[[], Collection[str]],
         term: Callable[[], int],
-        watched: Callable[[], Collection[str]] = tuple,
+        watched: Callable[[], Collection[str]],
     ) -> None:
         """Until cancelled, verify that the fence agent reports the `connected` nodes as on."""
         metadata = await self.metadata() or AgentMetadata()

@@ -46,14 +46,6 @@ class _Lockout:
     settled_at_ms: int  # from this time on, no write of the preempted node can be in flight
 
 
-async def _assume_host_up(_name: str) -> bool:
-    return True
-
-
-async def _assume_member(_device: DeviceId, _path: str) -> None:
-    pass
-
-
 class ReservationFence:
     """Fences a node by preempting its reservation key on the members.
 
@@ -71,14 +63,14 @@ class ReservationFence:
         find_path: Callable[[DeviceId], Awaitable[str]],
         timing: Timing,
         observer: FenceObserver,
-        clock_ms: Callable[[], int] = boottime_ms,
-        is_host_up: Callable[[str], Awaitable[bool]] = _assume_host_up,
-        abort: bool | None = None,
         *,
-        has_rebooted: Callable[[Incarnation], bool] = lambda _: False,
-        require_member: Callable[[DeviceId, str], Awaitable[None]] | None = None,
+        is_host_up: Callable[[str], Awaitable[bool]],
+        abort: bool | None,
+        has_rebooted: Callable[[Incarnation], bool],
+        require_member: Callable[[DeviceId, str], Awaitable[None]],
+        clock_ms: Callable[[], int] = boottime_ms,
     ) -> None:
-        self._require_member = require_member or _assume_member
+        self._require_member = require_member
         self._has_rebooted = has_rebooted
         self.abort = abort
         self._is_host_up = is_host_up

@@ -63,8 +63,8 @@ class Registrations:
         *,
         members_in_use: Callable[[], Collection[str]],
         knows_writer: Callable[[], bool],
+        reserve_all_members: bool,
         make_lun: Callable[[str], Lun] = Lun,
-        reserve_all_members: bool = False,
     ) -> None:
         self._me = me
         self._key = key_of(me.node)
@@ -238,9 +238,7 @@ class Registrations:
         known = [*_results_by_path(paths, lambda one: one.register(key, key))]
         if new := [one for one, registered in known if not registered]:
             old = [one for one, registered in known if registered]
-            # The class that a released caller passes as `make_lun` cannot count changes.
-            needs_count = not old and not unlock and hasattr(new[0], "key_generation")
-            generation = new[0].key_generation() if needs_count else None
+            generation = None if old or unlock else new[0].key_generation()
             before = self._queries.status(paths)
             if before.reserved and key not in before.keys and not unlock:
                 raise ReservationError(fenced)
@@ -353,7 +351,7 @@ class Registrations:
         victim: Incarnation,
         *,
         abort: bool = True,
-        rebooted: Callable[[Incarnation], bool] = lambda _: False,
+        rebooted: Callable[[Incarnation], bool],
     ) -> bool:
         """Remove `victim`'s reservation key. Return False if the key was already gone."""
         await self.reserve(path)

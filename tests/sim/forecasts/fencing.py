@@ -5,6 +5,7 @@ from pathlib import Path
 
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.core.rules.forecast.facts import Provider
+from mdcluster.fence.agent.metadata import AgentMetadata
 from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import RebootFence, WatchdogFence
@@ -61,7 +62,8 @@ class _PowerSwitch(AgentFence):
         self._hosts = {one.name: one for one in host.world.hosts}
         agent = AgentSettings(Path("switch"), nodes={x: {} for x in self._hosts}, verify=False)
         settle_ms = host.world.timing.write_settle_ms
-        super().__init__(agent, settle_ms, host.clock_ms, observer=Observer(host))
+        super().__init__(agent, lambda: settle_ms, Observer(host), host.clock_ms)
+        self._metadata = AgentMetadata()
 
     async def _run_agent(self, name, _action):
         if (self._host, self._hosts[name]) in self._fencing.dead_switches:

@@ -13,6 +13,7 @@ from mdcluster.fence.build import (
     host_fencing_problems,
     settle_ms,
 )
+from mdcluster.fence.provider import FenceObserver
 
 AGENT = """
 [timing]
@@ -28,8 +29,8 @@ beta = {}
 
 
 def test_providers_come_in_the_order_of_the_settings() -> None:
-    assert [p.name for p in build_providers(Settings())] == ["process"]
-    assert [p.name for p in build_providers(parse_settings(AGENT))] == [
+    assert [p.name for p in build_providers(Settings(), FenceObserver(), None)] == ["process"]
+    assert [p.name for p in build_providers(parse_settings(AGENT), FenceObserver(), None)] == [
         "process",
         "agent",
         "watchdog",

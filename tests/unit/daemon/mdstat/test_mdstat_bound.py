@@ -36,7 +36,10 @@ def test_a_numbered_array_is_listed_once(kernel, names):
 
 async def test_commits_wait_for_the_copy_unless_it_is_stalled(tmp_path, monkeypatch):
     copy = copies.MdstatCopy(
-        tmp_path, lambda: MdstatData((*copy.unreported_states,)), tmp_path / "proc"
+        tmp_path,
+        lambda: MdstatData((*copy.unreported_states,)),
+        tmp_path / "proc",
+        has_error_gates=False,
     )
     shown, hung = [], threading.Event()
     monkeypatch.setattr(copies, "REFRESH_S", 10 * LIMIT_S)

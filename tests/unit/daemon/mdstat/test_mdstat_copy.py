@@ -27,7 +27,7 @@ async def test_a_change_is_shown_at_once(tmp_path: Path, monkeypatch: pytest.Mon
                     return text
                 await asyncio.sleep(0.01)
 
-    copy = publisher.MdstatCopy(tmp_path, lambda: data)
+    copy = publisher.MdstatCopy(tmp_path, lambda: data, None, has_error_gates=False)
     running = asyncio.create_task(copy.run())
     empty = await text_after("")
     assert "md_data" not in empty
@@ -39,7 +39,7 @@ async def test_a_change_is_shown_at_once(tmp_path: Path, monkeypatch: pytest.Mon
 
 
 async def test_show_writes_the_copy_before_it_returns(tmp_path: Path) -> None:
-    copy = publisher.MdstatCopy(tmp_path, lambda: MdstatData(()))
+    copy = publisher.MdstatCopy(tmp_path, lambda: MdstatData(()), None, has_error_gates=False)
     await copy.show()
     assert (tmp_path / "mdstat").read_text().startswith("Personalities : ")
     await copy.close()
@@ -59,7 +59,7 @@ async def test_a_write_in_progress_at_close_leaves_no_file(
         replace(*args, **options)
 
     monkeypatch.setattr(publisher, "replace_file", slowly)
-    copy = publisher.MdstatCopy(tmp_path, lambda: MdstatData(()))
+    copy = publisher.MdstatCopy(tmp_path, lambda: MdstatData(()), None, has_error_gates=False)
     running = asyncio.create_task(copy.run())
     assert await asyncio.to_thread(begun.wait, LIMIT_S)
     running.cancel()

@@ -21,6 +21,7 @@ from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import RESTART_GRACE_MS, Confirmed, NotConfirmed
+from tests.support.fence_builders import build_agent_fence
 from tests.support.fence_requests import Clock, fence_request, wait_reason
 from tests.unit.limits import LIMIT_MS, LIMIT_S, skip_time
 from tests.unit.md.driver_suite import wait_until
@@ -58,7 +59,7 @@ def agent(command: Path, deadline_ms: int = LIMIT_MS) -> AgentSettings:
 def agent_fence(
     command: Path, clock: Clock | None = None, deadline_ms: int = LIMIT_MS
 ) -> AgentFence:
-    return AgentFence(agent(command, deadline_ms), 0, clock or Clock())
+    return build_agent_fence(agent(command, deadline_ms), 0, clock or Clock())
 
 
 def actions_run(tmp_path: Path) -> list[str]:
@@ -87,7 +88,9 @@ esac"""
 @pytest.mark.parametrize("state", ["suspended", "running", "off"])
 async def test_power_on_first_leaves_no_guest_to_resume(script, tmp_path, state) -> None:
     (tmp_path / "state").write_text(state)
-    provider = AgentFence(replace(agent(script(HYPERVISOR_AGENT)), power_on_first=True), 0, Clock())
+    provider = build_agent_fence(
+        replace(agent(script(HYPERVISOR_AGENT)), power_on_first=True), 0, Clock()
+    )
     assert isinstance(await provider.fence(fence_request()), Confirmed)
     assert (tmp_path / "state").read_text() == "off\n"
     assert actions_run(tmp_path) == ["on", "off", "status"]
@@ -96,7 +99,9 @@ async def test_power_on_first_leaves_no_guest_to_resume(script, tmp_path, state)
 async def test_a_guest_that_cannot_be_resumed_is_not_fenced(script, tmp_path) -> None:
     (tmp_path / "state").write_text("suspended")
     (tmp_path / "cannot-start").touch()
-    provider = AgentFence(replace(agent(script(HYPERVISOR_AGENT)), power_on_first=True), 0, Clock())
+    provider = build_agent_fence(
+        replace(agent(script(HYPERVISOR_AGENT)), power_on_first=True), 0, Clock()
+    )
     assert "could not switch c on" in await wait_reason(provider)
 
 
@@ -109,7 +114,7 @@ async def test_writes_in_flight_are_waited_for_without_a_second_power_off(
     script: Script, tmp_path: Path
 ) -> None:
     clock = Clock()
-    provider = AgentFence(agent(script(WORKING_AGENT)), SETTLE_MS, clock)
+    provider = build_agent_fence(agent(script(WORKING_AGENT)), SETTLE_MS, clock)
     assert "c is off; 5000 ms more" in await wait_reason(provider)
     clock.now_ms += SETTLE_MS - 1
     assert "c is off; 1 ms more" in await wait_reason(provider)
@@ -156,7 +161,9 @@ async def test_only_off_is_believed(script: Script, code: int, monkeypatch) -> N
 
 async def test_without_verification_the_exit_code_is_enough(script: Script, tmp_path: Path) -> None:
     settings = replace(agent(script('[ "$action" = off ]')), verify=False)
-    assert isinstance(await AgentFence(settings, 0, Clock()).fence(fence_request()), Confirmed)
+    assert isinstance(
+        await build_agent_fence(settings, 0, Clock()).fence(fence_request()), Confirmed
+    )
     assert actions_run(tmp_path) == ["off"]
 
 
@@ -293,7 +300,7 @@ def _assert_gone(pid: int) -> None:
 async def test_a_host_whose_daemon_may_be_restarted_is_left_on(script: Script) -> None:
     """Otherwise a rolling upgrade would power off one host after the other."""
     clock = Clock()
-    fence = AgentFence(agent(script(WORKING_AGENT)), 0, clock)
+    fence = build_agent_fence(agent(script(WORKING_AGENT)), 0, clock)
     ended = replace(fence_request(), last_request_ms=clock.now_ms, daemon_exited=True)
     clock.now_ms += RESTART_GRACE_MS - 1
     said = await fence.fence(ended)
@@ -303,7 +310,7 @@ async def test_a_host_whose_daemon_may_be_restarted_is_left_on(script: Script) -
 
 async def test_a_host_whose_daemon_does_not_restart_is_switched_off(script: Script) -> None:
     clock = Clock()
-    fence = AgentFence(agent(script(WORKING_AGENT)), 0, clock)
+    fence = build_agent_fence(agent(script(WORKING_AGENT)), 0, clock)
     ended = replace(fence_request(), last_request_ms=clock.now_ms, daemon_exited=True)
     clock.now_ms += RESTART_GRACE_MS
     assert isinstance(await fence.fence(ended), Confirmed)
@@ -311,5 +318,5 @@ async def test_a_host_whose_daemon_does_not_restart_is_switched_off(script: Scri
 
 async def test_a_plug_that_two_nodes_share_is_never_switched(script, tmp_path):
     copied = replace(agent(script(WORKING_AGENT)), nodes={"b": {"plug": "6"}, "c": {"plug": "6"}})
-    assert "b has the same plug" in await wait_reason(AgentFence(copied, 0, Clock()))
+    assert "b has the same plug" in await wait_reason(build_agent_fence(copied, 0, Clock()))
     assert actions_run(tmp_path) == []

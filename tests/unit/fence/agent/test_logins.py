@@ -8,8 +8,8 @@ import pytest
 from mdcluster.config.settings import parse_settings
 from mdcluster.fence.agent import monitor, power_survey
 from mdcluster.fence.agent.power import query_power_state
-from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.program import RunResult
+from tests.support.fence_builders import build_agent_fence
 from tests.support.fence_requests import Clock
 
 PEERS = "bcdefgh"
@@ -23,7 +23,7 @@ class Node:
         text = f"[fence.agent]\ncommand='/bin/true'\noptions={{username='u'}}\n{settings}\n"
         text += "".join(f"nodes.{name}.{own_option}='{name}'\n" for name in PEERS)
         self.clock, self.watched = Clock(), watched
-        self.fence = AgentFence(parse_settings(text).fence.agent, 0, self.clock)
+        self.fence = build_agent_fence(parse_settings(text).fence.agent, 0, self.clock)
         self.fence.status = self.status
         self.failing, self.timeout_ms = "", 0
         self.queries, self.failures_ms = [], []

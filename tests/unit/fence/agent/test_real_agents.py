@@ -17,10 +17,10 @@ from mdcluster.daemon import fencing
 from mdcluster.fence import checks, program
 from mdcluster.fence.agent import monitor
 from mdcluster.fence.agent.metadata import read_metadata
-from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import Confirmed, FenceObserver
+from tests.support.fence_builders import build_agent_fence, build_agent_monitor
 from tests.support.fence_requests import Clock, fence_request, wait_reason
 from tests.unit.limits import LIMIT_S
 from tests.unit.md.driver_suite import wait_until
@@ -63,8 +63,8 @@ async def test_agents_that_would_confirm_falsely_are_refused(tmp_path, name, act
     only_metadata = tmp_path / name
     only_metadata.write_text(f"#!/bin/sh\nexec /usr/sbin/{name} -o metadata\n")
     only_metadata.chmod(0o755)
-    fence = AgentFence(
-        AgentSettings(only_metadata, {}, {"c": {}}, action=action), 0, read_agent_metadata=True
+    fence = build_agent_fence(
+        AgentSettings(only_metadata, {}, {"c": {}}, action=action), 0, reads_metadata=True
     )
     await fence.metadata()
     assert refusal in await wait_reason(fence)
@@ -81,7 +81,7 @@ async def test_a_false_flag_is_sent_only_to_override_a_default(tmp_path, name, o
     spy = tmp_path / name
     spy.write_text(f"#!/bin/sh\ncat >{tmp_path}/input\nexec /usr/sbin/{name} -o metadata\n")
     spy.chmod(0o755)
-    fence = AgentFence(AgentSettings(spy, options, {"c": {}}), 0, read_agent_metadata=True)
+    fence = build_agent_fence(AgentSettings(spy, options, {"c": {}}), 0, reads_metadata=True)
     await fence.metadata()
     await fence.status("c")
     assert (tmp_path / "input").read_text().split() == ["action=status", "nodename=c", *sent]
@@ -106,7 +106,7 @@ async def test_the_deadline_outlasts_the_agents_own_timeouts(power_state_file):
 
 async def test_a_node_that_returns_within_the_delay_is_spared(power_state_file):
     clock, recorder = Clock(), Recorder()
-    fence = AgentFence(dummy(power_state_file, delay="400"), 0, clock, observer=recorder)
+    fence = build_agent_fence(dummy(power_state_file, delay="400"), 0, clock, observer=recorder)
     assert "400000 ms left" in await wait_reason(fence)
     clock.now_ms += 400_000
     silent_again = replace(fence_request(), last_request_ms=clock.now_ms)
@@ -119,7 +119,9 @@ async def test_a_node_that_returns_within_the_delay_is_spared(power_state_file):
 
 async def test_reboot_is_off_then_on(power_state_file):
     recorder = Recorder()
-    fence = AgentFence(replace(dummy(power_state_file), action="reboot"), 0, observer=recorder)
+    fence = build_agent_fence(
+        replace(dummy(power_state_file), action="reboot"), 0, observer=recorder
+    )
     assert isinstance(await fence.fence(fence_request()), Confirmed)
     await wait_until(lambda: "on" in recorder.seen)
     assert (power_state_file.read_text(), recorder.seen) == (
@@ -134,16 +136,16 @@ async def test_an_agent_that_calls_a_running_node_off_confirms_nothing(
     monkeypatch.setattr(monitor, "POLL_S", 0.01)
     power_state_file.unlink()
     clock = Clock()
-    fence = AgentFence(dummy(power_state_file), 0, clock)
-    monitoring = asyncio.create_task(fence.monitor(lambda: {"c"}, lambda: 1))
+    fence = build_agent_fence(dummy(power_state_file), 0, clock)
+    monitoring = asyncio.create_task(fence.monitor(lambda: {"c"}, lambda: 1, tuple))
     await wait_until(lambda: "running node c" in caplog.text)
     monitoring.cancel()
     clock.now_ms += 1000
     silent = replace(fence_request(), last_request_ms=clock.now_ms)
     assert "not trusted" in await wait_reason(fence, silent)
-    reloaded = AgentFence(replace(dummy(power_state_file), settle_ms=1), 0, clock)
+    reloaded = build_agent_fence(replace(dummy(power_state_file), settle_ms=1), 0, clock)
     reloaded.copy_state_from(fence)
-    monitoring = asyncio.create_task(reloaded.monitor(set, lambda: 1))
+    monitoring = asyncio.create_task(reloaded.monitor(set, lambda: 1, tuple))
     await asyncio.sleep(0)
     assert "not trusted" in await wait_reason(reloaded, silent)
     monitoring.cancel()
@@ -157,7 +159,7 @@ async def test_a_hanging_agent_does_not_delay_the_watchdog(tmp_path):
     hangs = tmp_path / "fence_hangs"
     hangs.write_text("#!/bin/sh\nexec sleep 600\n")
     hangs.chmod(0o755)
-    agent = AgentFence(AgentSettings(hangs, {}, {"c": {}}, deadline_ms=600_000), 0)
+    agent = build_agent_fence(AgentSettings(hangs, {}, {"c": {}}, deadline_ms=600_000), 0)
     chain = FenceChain([agent, WatchdogFence(Timing(watchdog_ms=10_000), Clock())])
     assert isinstance(await asyncio.wait_for(chain.fence(fence_request()), LIMIT_S), Fenced)
 
@@ -180,7 +182,7 @@ async def test_a_fence_device_that_is_down_is_asked_rarely_and_logged_once(caplo
         runs.append(name)
         return program.RunResult(1, "no route")
 
-    watching = monitor.AgentMonitor(status, lambda: {"c"}, term=clock, clock_ms=clock)
+    watching = build_agent_monitor(status, lambda: {"c"}, term=clock, clock_ms=clock)
     for _ in range(3600):
         clock.now_ms += 1000
         await watching.check()
@@ -194,7 +196,7 @@ async def test_a_restart_of_a_fence_device_is_not_held_against_it_for_long():
     async def status(_name):
         return program.RunResult(int(clock.now_ms < back_ms), "")
 
-    watching = monitor.AgentMonitor(status, lambda: {"c"}, term=lambda: 1, clock_ms=clock)
+    watching = build_agent_monitor(status, lambda: {"c"}, term=lambda: 1, clock_ms=clock)
     for _ in range(150):
         clock.now_ms += 1000
         await watching.check()
@@ -215,7 +217,7 @@ async def test_working_devices_are_asked_in_turn_and_all_at_once_after_a_failure
             await watching.check()
         return "".join(runs)
 
-    watching = monitor.AgentMonitor(status, lambda: {*"bcd"}, term=lambda: 1, clock_ms=clock)
+    watching = build_agent_monitor(status, lambda: {*"bcd"}, term=lambda: 1, clock_ms=clock)
     assert await runs_within(1) == "bcd"
     assert await runs_within(4 * monitor.TURN_MS // 1000) == "bcdb"
     codes[0] = 1
@@ -250,7 +252,7 @@ async def test_the_forecast_learns_of_a_broken_switch_within_a_turn(broken, writ
 
     def monitor_of(node):
         watched = partial(fencing._watched_names, node)
-        return monitor.AgentMonitor(status, lambda: node.connections.up, int, clock, watched)
+        return build_agent_monitor(status, lambda: node.connections.up, int, clock, watched)
 
     monitors = {name: monitor_of(node_of(names, name, writer)) for name in names}
     await run(1)
@@ -270,7 +272,7 @@ async def test_a_new_writer_leaves_the_switches_to_its_first_fence():
         runs.append(name)
         return program.RunResult(monitor.STATUS_ON, "")
 
-    watching = monitor.AgentMonitor(status, lambda: {*"bcd"}, lambda: term[0], clock, watched.copy)
+    watching = build_agent_monitor(status, lambda: {*"bcd"}, lambda: term[0], clock, watched.copy)
     for wait_ms in (0, monitor.TURN_MS):
         clock.now_ms += wait_ms
         await watching.check()

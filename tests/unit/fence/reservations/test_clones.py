@@ -16,12 +16,12 @@ from mdcluster.core.writer.reservations import PreemptionTargets
 from mdcluster.fence.provider import Confirmed, FenceObserver
 from mdcluster.fence.reservations.clones import require_member
 from mdcluster.fence.reservations.commands import key_of
-from mdcluster.fence.reservations.provider import ReservationFence
 from mdcluster.fence.reservations.registrations import Registrations
 from mdcluster.members.discovery import registry
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.runtime.effects.reservations import MemberReservations
 from tests.support.fake_san import Disk, FakeLun
+from tests.support.fence_builders import build_reservation_fence
 from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, Host
 
@@ -58,6 +58,7 @@ class Site:
             folder.parent / me.node,
             members_in_use=tuple,
             knows_writer=lambda: True,
+            reserve_all_members=False,
             make_lun=lambda path: FakeLun(self.disks[Path(path).resolve().name], me.node, path),
         )
         MemberReservations(keys, host.members.registry)
@@ -77,7 +78,7 @@ class Site:
 
     async def fence(self, targets=PreemptionTargets((DEVICE,))):  # noqa: B008
         disks = self.writer.members
-        fence = ReservationFence(
+        fence = build_reservation_fence(
             self.keys,
             lambda _: targets,
             disks.registry.find,

@@ -21,7 +21,7 @@ async def test_silent_paths_do_not_stop_a_fence_and_get_only_one_query(tmp_path,
     await writer.reserve(san.d1)
     disk.silent_ports = tuple(silent)
     try:
-        assert await writer.preempt(san.d1, Incarnation("b", "1"))
+        assert await writer.preempt(san.d1, Incarnation("b", "1"), rebooted=lambda _: False)
         await writer.refresh(san.d1)
     finally:
         disk.timed_out.set()

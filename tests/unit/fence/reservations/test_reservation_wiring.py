@@ -69,7 +69,7 @@ async def test_a_reboot_during_an_attempt_or_a_clone_prevents_the_preemption(
     disks = SimpleNamespace(registry=registry, expected_users=users)
     async with AsyncExitStack() as owned:
         chain, _ = await fencing.start_fencing(
-            owned, settings, writer, driver, registry, lambda _: None, disks=disks
+            owned, settings, writer, driver, registry, lambda _: None, lambda _: (), disks
         )
         request = writer.term.detector.fence_request(old_boot)
         said = await chain.fence(replace(request, delay_ms=0))

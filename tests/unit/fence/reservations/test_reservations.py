@@ -11,10 +11,10 @@ from mdcluster.core.timing import Timing
 from mdcluster.core.writer.reservations import PreemptionTargets
 from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed
 from mdcluster.fence.reservations.commands import ReservationError, key_of
-from mdcluster.fence.reservations.provider import ReservationFence
 from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.scheduler import PRIORITIES, Job, Urgency
 from tests.support.fake_san import Disk, FakeLun, San
+from tests.support.fence_builders import build_reservation_fence
 from tests.support.scheduling import one_turn
 from tests.unit.limits import LIMIT_S
 
@@ -121,7 +121,9 @@ async def test_a_key_that_another_writer_removed_is_waited_for(san):
     fence = san.fence(clock=lambda: now_ms)
     for path in san.disks:
         await san.writer.reserve(path)
-        await san.daemon("c").preempt(path, FENCE_B.incarnation, abort=False)
+        await san.daemon("c").preempt(
+            path, FENCE_B.incarnation, abort=False, rebooted=lambda _: False
+        )
     assert (await fence.fence(FENCE_B)).retry_ms == Timing().write_settle_ms
 
 
@@ -156,7 +158,7 @@ async def test_an_attempt_that_outlasts_a_reboot_spares_the_new_boot(san, deferr
         return device
 
     targets = PreemptionTargets(deferred=(san.d2,)) if deferred else PreemptionTargets((san.d2,))
-    fence = ReservationFence(
+    fence = build_reservation_fence(
         san.daemon("a"),
         lambda _: targets,
         find,
