@@ -18,6 +18,7 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.core.events import ChangeRequested, Event, KeysRevoked
 from mdcluster.core.model.changes import TransferWriter
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.quorum.revocation import have_quorum, revoked_voters_if_quorum
 from mdcluster.core.rules.cluster.witness_votes import next_step
 from mdcluster.core.view import NodeView
@@ -95,11 +96,11 @@ class Revocations:
         deadline_s = loop.time() + TRANSFER_TIMEOUT_S
         while self._could_be_elected(revoked := names()):
             view = self._view()
-            if not (problem := _why_unsafe_to_revoke(view, revoked)):
+            if (refusal := _why_unsafe_to_revoke(view, revoked)) is None:
                 await self._remove_votes(revoked)
                 return
             if loop.time() > deadline_s:
-                raise ConfigError(problem)
+                raise ConfigError(refusal)
             if _writer_name(view) in revoked and view.cluster.voter(view.me.node):
                 # The proposal ID is constant within a term, so repeats count as retries.
                 proposal = f"revoke/{view.me.boot_id}/{view.term}"
@@ -200,11 +201,11 @@ def _writer_name(view: NodeView) -> str:
     return node_names(view).get(view.writer, "") if view.writer else ""
 
 
-def _why_unsafe_to_revoke(view: NodeView, revoked: set[str]) -> str:
-    """Return why cutting off the `revoked` nodes now could get this node fenced, or '' if safe."""
+def _why_unsafe_to_revoke(view: NodeView, revoked: set[str]) -> Refusal | None:
+    """Return why cutting off the `revoked` nodes now could get this node fenced, if it could."""
     linked = {name for node, name in view.names if node in view.up}
     if not linked & revoked:
-        return ""
+        return None
     who, writer = ", ".join(sorted(linked & revoked)), _writer_name(view)
     if writer in revoked:
         cause = f"{writer} is the writer and has not given up the role"
@@ -214,14 +215,15 @@ def _why_unsafe_to_revoke(view: NodeView, revoked: set[str]) -> str:
     elif revoked_voters_if_quorum(view.cluster, revoked) and not view.witness_usable:
         cause, step = "this node cannot use the witness", "repair its access to the witness"
     else:
-        return ""
+        return None
     return _refusal(who, cause, step)
 
 
-def _refusal(who: str, cause: str, step: str) -> str:
-    return (
+def _refusal(who: str, cause: str, step: str) -> Refusal:
+    return Refusal(
+        ConfigError.default_code,
         f"revoking the key of {who} now could get this node fenced: {cause}; {step}, or power "
-        f"{who} off, and reload again (docs/reference/SECURITY.md)"
+        f"{who} off, and reload again (docs/reference/SECURITY.md)",
     )
 
 

@@ -138,7 +138,7 @@ def lock_unused(path: str) -> ExclusiveLock:
     return lock_exclusive(path)
 
 
-def _find_user(path: str) -> str:
+def _find_user(path: str) -> str | None:
     """Describe a user that O_EXCL would miss. Readers, such as udev, do not count."""
     device = blockdev.sysfs_dir(path)
     if device and (device / "md").exists():
@@ -156,7 +156,7 @@ def _find_user(path: str) -> str:
             return f"it backs {loop.name}"
     name = os.path.realpath(path)
     pids = filter(str.isdecimal, os.listdir("/proc"))
-    return next((f"process {pid} has it open" for pid in pids if _can_write(pid, name)), "")
+    return next((f"process {pid} has it open" for pid in pids if _can_write(pid, name)), None)
 
 
 def _can_write(pid: str, path: str) -> bool:

@@ -108,12 +108,12 @@ class FactFinder:
             age_ms=boottime_ms() - min(check.checked_ms for check in self._checks),
             fencing=tuple(replace(x, defects=self._fence_defects(x.provider)) for x in methods),
             members=(*members, *self._manual_defects(), *self._failing_open_members()),
-            witness_problem=self._witness_problem(),
-            agent_problem=self._link.agent_problem or host.orders_problem,
+            witness_problem=self._witness_problem() or "",
+            agent_problem=self._link.agent_problem or host.orders_problem or "",
             unfit=self._link.unfit,
             failing=(*(self._starts.result or ()), *unstartable),
-            journal_problem=host.journal_problem,
-            driver_problem=driver_problem,
+            journal_problem=host.journal_problem or "",
+            driver_problem=driver_problem or "",
             unheard=self._unheard(),
             has_cable=host.cabling.has_cable,
             on_cable=host.cabling.on_cable,
@@ -171,7 +171,7 @@ class FactFinder:
         states, moving = self._startable_arrays(), {*self._moving_arrays()}
         return [state for state in states if state.uuid in moving] or states
 
-    def _driver_findings(self) -> tuple[str, list[Unfitness]]:
+    def _driver_findings(self) -> tuple[str | None, list[Unfitness]]:
         """Return why the RAID driver could not start arrays here, as a problem of the whole node
         (`NodeFacts.driver_problem`) or as a list of the affected failovers (`NodeFacts.failing`).
 
@@ -179,14 +179,14 @@ class FactFinder:
         must not count against the others.
         """
         if not (problems := self._host.driver_problems):
-            return "", []
+            return None, []
         stable_state, failing = self._node.stable_state, []
         failovers = stable_state.cluster.failovers
         for failover in failovers:
             states = filter(None, map(stable_state.array, failover.arrays))
             if why := next((problems[x.name] for x in states if x.name in problems), ""):
                 failing.append(Unfitness(failover.key, why))
-        return ("", failing) if len(failing) < len(failovers) else (min(problems.values()), [])
+        return (None, failing) if len(failing) < len(failovers) else (min(problems.values()), [])
 
     def _manual_arrays(self) -> list[ArrayState]:
         """Return the exclusive arrays that run only on other nodes, and so could be moved here by
@@ -249,10 +249,10 @@ class FactFinder:
         peers = (voter.name for voter in view.cluster.voters if voter.node != view.me.node)
         return tuple(FenceDefect(x, clipped(why)) for x in peers if (why := agent.defect(x)))
 
-    def _witness_problem(self) -> str:
+    def _witness_problem(self) -> str | None:
         view = self._view()
         if view.cluster.witness is None or view.witness_usable:
-            return ""
+            return None
         return clipped(view.witness_warning or "it does not show the writer's heartbeats there")
 
     def _owned_services(self) -> object:

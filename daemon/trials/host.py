@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.array import ArrayState
@@ -32,6 +32,12 @@ DEADLINE_MS: Final = 10_000
 _Shapes = dict[str, int]
 """The RAID level of each array, by its name."""
 _Addresses = tuple[list[str], list[tuple[ArrayId, Services]]]
+
+
+class _Tried(NamedTuple):
+    """The result of a trial. A plain None would mean to `PeriodicCheck` that none has ended yet."""
+
+    problem: str | None = None
 
 
 class HostTrials:
@@ -73,8 +79,9 @@ class HostTrials:
         self.checks = self._journal, self._driver, self._orders, self._cabling
 
     @property
-    def journal_problem(self) -> str:
-        return clipped(self._core.runtime.persist_problem or self._journal.result or "")
+    def journal_problem(self) -> str | None:
+        problem = self._core.runtime.persist_problem or (self._journal.result or _Tried()).problem
+        return clipped(problem) if problem else None
 
     @property
     def driver_problems(self) -> dict[str, str]:
@@ -83,20 +90,21 @@ class HostTrials:
         return {name: clipped(why) for name, why in (self._driver.result or {}).items()}
 
     @property
-    def orders_problem(self) -> str:
-        return clipped(self._orders.result or "")
+    def orders_problem(self) -> str | None:
+        problem = (self._orders.result or _Tried()).problem
+        return clipped(problem) if problem else None
 
     @property
     def cabling(self) -> Cabling:
         return self._cabling.result or Cabling()
 
-    async def _try(self, subject: str, trial: Callable[[], str]) -> str:
+    async def _try(self, subject: str, trial: Callable[[], str | None]) -> _Tried:
         try:
-            return await self._workers.run(subject, DEADLINE_MS, trial)
+            return _Tried(await self._workers.run(subject, DEADLINE_MS, trial))
         except IoTimeoutError:
-            return _silence_of(subject)
+            return _Tried(_silence_of(subject))
 
-    async def _try_journal(self, _known_problem: str) -> str:
+    async def _try_journal(self, _known_problem: str | None) -> _Tried:
         path = self._core.store.path
         return await self._try(f"the disk of {path}", partial(try_journal, path))
 
@@ -119,9 +127,9 @@ class HostTrials:
         except IoTimeoutError:
             return dict.fromkeys(arrays, _silence_of(subject))
 
-    async def _try_orders(self, has_failovers: bool) -> str:
+    async def _try_orders(self, has_failovers: bool) -> _Tried:
         if not has_failovers:
-            return ""
+            return _Tried()
         directory = self._mailbox.directory
         return await self._try(f"the directory {directory}", partial(_orders_problem, directory))
 
@@ -142,12 +150,12 @@ def _silence_of(subject: str) -> str:
     return f"{subject} has not answered for {DEADLINE_MS / 1000:g} s"
 
 
-def _orders_problem(directory: Path) -> str:
-    """Return why no file can be replaced in the directory, or '' if one can.
+def _orders_problem(directory: Path) -> str | None:
+    """Return why no file can be replaced in the directory, or None if one can.
     The daemon gives the failover agent its orders by replacing files there."""
     try:
         directory.mkdir(mode=0o700, exist_ok=True)
         try_replacing_a_file(directory / ".trial")
     except OSError as error:
         return f"no order for the failover agent can be written in {directory}: {error.strerror}"
-    return ""
+    return None

@@ -188,15 +188,15 @@ def _is_port(word: str) -> bool:
     return bool(re.fullmatch(r"[0-9]{4,5}", word)) and 1024 <= int(word) <= 65535
 
 
-def _word_order_error(words: list[str]) -> str:
-    """Return an error for the wrong word orders `NAME ADDRESS` and `ADDRESS PORT NAME`, or ''."""
+def _word_order_error(words: list[str]) -> str | None:
+    """Return an error if the words are in the order `NAME ADDRESS` or `ADDRESS PORT NAME`."""
     first, second, third = (*words, "", "", "")[:3]
     if _ADDRESS_LIKE.fullmatch(second) and "=" not in second and not _ADDRESS_LIKE.fullmatch(first):
         return f"the address comes before the name; did you mean '{second} {first}'?"
     named = _NAME.fullmatch(third) and len(third) != KEY_CHARS and third.lower() not in _OPTIONS
     if _is_port(second) and named:
         return f"a port follows its address after a colon; did you mean '{first}:{second} {third}'?"
-    return ""
+    return None
 
 
 class _Parser:
@@ -397,7 +397,7 @@ class _Parser:
                 keys.append(key)
         return tuple(keys), False
 
-    def _key_error(self, key: str, index: int) -> str:
+    def _key_error(self, key: str, index: int) -> str | None:
         if key == REVOKED:
             return "key=revoked replaces the node's keys; remove the others from this line"
         try:
@@ -412,7 +412,7 @@ class _Parser:
         return (
             f"more than {KEYS_PER_NODE_MAX} keys; remove the oldest"
             if index == KEYS_PER_NODE_MAX
-            else ""
+            else None
         )
 
     def _parse_priority(self, number: int, column: int, token: str, value: str) -> int:

@@ -55,7 +55,7 @@ def _check_supported(command: Command) -> None:
     mode = command.mode
     actions = dict.fromkeys(step.action for step in command.steps)
     for name in (mode, *actions, *command.options):
-        why = OPTIONS[name].refusal(mode) if name in OPTIONS else ""
+        why = OPTIONS[name].refusal(mode) if name in OPTIONS else None
         if why:
             raise UsageError(f"--{name} is not supported for cluster arrays: {why}", REFUSED_EXIT)
 

@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
+from mdcluster.core.model.reasons import Code, Refusal
+
 
 class Mode(StrEnum):
     """mdadm's major modes. Each value is the name of the option that selects the mode."""
@@ -65,8 +67,7 @@ class Option(NamedTuple):
         """Whether cluster arrays accept this option in any mode."""
         return any(not self.refusal(mode) for mode in self.modes)
 
-    def refusal(self, mode: Mode) -> str:
-        """Return why cluster arrays do not support this option in `mode`, or '' if they do."""
-        if self.support is OptionSupport.REFUSED:
-            return self.note
-        return self.refused_in.get(mode, "")
+    def refusal(self, mode: Mode) -> Refusal | None:
+        """Return why cluster arrays do not support this option in `mode`, or None if they do."""
+        why = self.note if self.support is OptionSupport.REFUSED else self.refused_in.get(mode)
+        return Refusal(Code.INVALID, why) if why else None

@@ -11,6 +11,7 @@ from typing import Final
 from uuid import UUID
 
 from mdcluster.core.model.array import ArrayState
+from mdcluster.errors import MdclusterError
 from mdcluster.formatting import human_size, printable
 from mdcluster.members.records import last_commit
 from mdcluster.metadata import bitmap, plain_md, scan
@@ -26,6 +27,10 @@ from mdcluster.tools.output import Output
 _STATE_LABELS: Final = {0: "OK", 2: "Out of date"}
 _CHUNK_UNITS: Final = ("B", "KB", "MB", "GB", "TB")
 MD_CLUSTER_NODES_MAX: Final = 64
+
+
+class NoBitmapError(MdclusterError):
+    """A device can be read, but has no valid bitmap."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,14 +60,10 @@ def run(command: Command, output: Output) -> int:
     found, code = [], 0
     for path in command.devices:
         try:
-            one = _read_bitmaps(path)
-        except MetadataError as error:
-            one = str(error)
-        if isinstance(one, str):
-            output.error(one)
+            found.append(_read_bitmaps(path))
+        except (MetadataError, NoBitmapError) as error:
+            output.error(str(error))
             code = 1
-        else:
-            found.append(one)
     if command.has("json"):
         output.print_json({"bitmaps": [_as_json(one) for one in found]})
         return code
@@ -71,19 +72,19 @@ def run(command: Command, output: Output) -> int:
     return code
 
 
-def _read_bitmaps(path: str) -> DeviceBitmaps | str:
+def _read_bitmaps(path: str) -> DeviceBitmaps:
     scanned_device = scan.read_member(path)
     one = scanned_device.superblock
     if one is not None and one.has_guard_bit and scanned_device.header is not None:
         commit = last_commit(scanned_device)  # Only the commit tells whether bitmaps are in use.
         if commit and isinstance(commit.state, ArrayState) and not commit.state.writes_bitmap:
-            return f"{path} doesn't have bitmap"
+            raise NoBitmapError(f"{path} doesn't have bitmap")
         return _read_cluster_slots(scanned_device)
     with DeviceReader(path) as device:
         if one is None:
             return _read_native_bitmap(device, 0, None)
         if not one.feature_map & sb.FEATURE_BITMAP:
-            return f"{path} doesn't have bitmap"
+            raise NoBitmapError(f"{path} doesn't have bitmap")
         return _read_native_bitmap(device, sb.SUPER_OFFSET_BYTES + one.bitmap_offset * SECTOR, one)
 
 
@@ -111,18 +112,18 @@ def _read_cluster_slots(scanned_device: scan.ScannedDevice) -> DeviceBitmaps:
     )
 
 
-def _read_native_bitmap(
-    device: DeviceReader, offset: int, one: Superblock | None
-) -> DeviceBitmaps | str:
+def _read_native_bitmap(device: DeviceReader, offset: int, one: Superblock | None) -> DeviceBitmaps:
     """Read md's own bitmap at byte `offset`. `one` is the superblock, or None for a bitmap file."""
     length = BITMAP_HEADER_BYTES
     if offset < 0 or offset + length > device.size_bytes:
-        return f"{device.path} doesn't have bitmap"
+        raise NoBitmapError(f"{device.path} doesn't have bitmap")
     head = plain_md.decode_bitmap_header(device.read(offset, length))
     if not head.looks_valid:
         if one is None:
-            return f"{device.path}: neither a member with a bitmap nor a bitmap file"
-        return f"{device.path}: invalid bitmap at byte {offset}, it is damaged or missing"
+            raise NoBitmapError(f"{device.path}: neither a member with a bitmap nor a bitmap file")
+        raise NoBitmapError(
+            f"{device.path}: invalid bitmap at byte {offset}, it is damaged or missing"
+        )
     name = None
     if head.nodes:
         name = head.cluster_name.split(b"\0")[0].decode("utf-8", "replace")

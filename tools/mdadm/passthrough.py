@@ -362,12 +362,12 @@ def _refuse_cluster_devices(paths: Iterable[str]) -> None:
             )
 
 
-def why_may_be_clustered(path: str) -> str:
-    """Return why the device may belong to a cluster, or "" if it does not or is missing."""
+def why_may_be_clustered(path: str) -> str | None:
+    """Return why the device may belong to a cluster, or None if it does not or is missing."""
     from mdcluster.members.discovery.device_scan import scan_device  # noqa: PLC0415
 
     if not os.path.exists(path):
-        return ""
+        return None
     seen = scan_device(path, probe=False)
     if seen.problem:
         return f"{seen.problem}; it may belong to the cluster"
@@ -379,4 +379,4 @@ def why_may_be_clustered(path: str) -> str:
         return f"{path} is the quorum disk of a cluster"
     if seen.nonce is not None:
         return f"{path} has been claimed by a cluster"
-    return ""
+    return None

@@ -82,7 +82,7 @@ class Backlog:
         (self._failed if item.attempts else self._ready).remove(item)
 
     def coverage(
-        self, polled_ms: int, now_ms: int, setup_problem: str, deliveries_max: int
+        self, polled_ms: int, now_ms: int, setup_problem: str | None, deliveries_max: int
     ) -> Coverage:
         """Call this after adding the alerts of the poll at `polled_ms`."""
         waiting = (*self.held, *self._ready)

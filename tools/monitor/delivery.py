@@ -72,11 +72,11 @@ class AlertSender:
         }
         return [channel for channel in Channel if enabled[channel]]
 
-    def setup_problem(self, channel: Channel) -> str:
+    def setup_problem(self, channel: Channel) -> str | None:
         """Say why a delivery would fail, as far as that is known without an attempt."""
         program = self._channels.sendmail[0] if channel is Channel.MAIL else self._channels.program
         if channel is Channel.SYSLOG or shutil.which(program):
-            return ""
+            return None
         return f"{program} is missing or not executable"
 
     def show(self, alert: Alert, *, json: bool) -> None:

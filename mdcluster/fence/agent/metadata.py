@@ -36,8 +36,8 @@ class AgentMetadata:
 
         return {n: v for n, v in options.items() if not is_unset(n.replace("-", "_"), v)}
 
-    def why_unusable(self, agent: AgentSettings) -> str:
-        """Return why the fence agent cannot be used as configured, or "" if it can."""
+    def why_unusable(self, agent: AgentSettings) -> str | None:
+        """Return why the fence agent cannot be used as configured, or None if it can."""
         if self.self_unfencing:
             return (
                 f"{agent.command.name} is not used: it needs unfencing, and without that reports "
@@ -53,7 +53,7 @@ class AgentMetadata:
                 f"{agent.command.name} is not used: power_on_first would reconnect a host that is "
                 "still running; remove that setting"
             )
-        return ""
+        return None
 
     def deadline_ms(self, agent: AgentSettings, node: str) -> int:
         """Return the time limit for one agent run. The default exceeds the agent's own timeouts."""

@@ -173,20 +173,20 @@ class AgentFence:
         if self._monitor:
             await self._monitor.recheck_failures()
 
-    def defect(self, name: str) -> str:
-        """Return why a fence of this node would fail, as far as is known without a run, or ''."""
+    def defect(self, name: str) -> str | None:
+        """Return why a fence of this node would fail, as far as is known without a run, or None."""
         command, last = self._agent.command, self._monitor and self._monitor.results.get(name)
-        if refusal := self._why_misconfigured(name):
-            return refusal
-        if refusal := (self._metadata or AgentMetadata()).why_unusable(self._agent):
-            return refusal
+        if why := self._why_misconfigured(name):
+            return why
+        if why := (self._metadata or AgentMetadata()).why_unusable(self._agent):
+            return why
         if not os.access(command, os.X_OK):
             return f"{command} is not an executable program"
         if not self._agent.verify:
-            return ""
+            return None
         if not last or last.code == STATUS_ON:
             is_broken = self.logins.is_broken(name)
-            return f"{command.name} fails: {self.logins.last_failure(name)}" if is_broken else ""
+            return f"{command.name} fails: {self.logins.last_failure(name)}" if is_broken else None
         if last.code == STATUS_OFF:
             return f"{command.name} reports it as off while it runs"
         return f"{command.name} fails: {last.summary}"
@@ -202,8 +202,8 @@ class AgentFence:
         if wait := self._reason_to_wait(ask) or await self._check_agent_trusted(ask):
             return wait
         self._observer.action_started(ask, f"{self._agent.command.name} is switching it off")
-        if why := await self._switch_off(ask.name):
-            return self._note_failure(ask, why)
+        if failure := await self._switch_off(ask.name):
+            return self._note_failure(ask, failure)
         self._failed_attempts.pop(ask.incarnation, None)
         _evict_oldest(self._power_offs)
         self._power_offs[ask.incarnation] = _PowerOff(self._clock_ms(), ask.last_request_ms)
@@ -220,18 +220,18 @@ class AgentFence:
         heard = off is not None and request.last_request_ms > off.at_ms
         return heard and request.successor_seen_ms == NEVER and not request.daemon_exited
 
-    def _why_misconfigured(self, name: str) -> str:
+    def _why_misconfigured(self, name: str) -> str | None:
         if name not in self._agent.nodes:
             return f"there is no [fence.agent.nodes.{name}] in the settings"
         if self._agent.has_plug_option(name) and (
             twins := self._agent.nodes_with_same_options(name)
         ):
             return f"{twins[0]} has the same plug; correct the settings, and reload them"
-        return ""
+        return None
 
     def _reason_to_wait(self, ask: Fence) -> NotConfirmed | None:
-        if refusal := self._why_misconfigured(ask.name):
-            return NotConfirmed(refusal)
+        if why := self._why_misconfigured(ask.name):
+            return NotConfirmed(why)
         now_ms = self._clock_ms()
         if wait := reason_to_postpone(ask, now_ms):
             return wait
@@ -259,8 +259,8 @@ class AgentFence:
             if await self.metadata() is None:
                 return self._note_failure(request, f"{command} cannot be run, or hangs on metadata")
             return NotConfirmed(f"{command.name} is about to run", 1)
-        if refusal := self._metadata.why_unusable(self._agent):
-            return NotConfirmed(refusal)
+        if why := self._metadata.why_unusable(self._agent):
+            return NotConfirmed(why)
         if self._monitor is None or not self._monitor.distrusts_agent(request):
             return None
         if (await self._run_agent_logged(request.name, "status")).code == STATUS_ON:
@@ -294,8 +294,8 @@ class AgentFence:
         )
         return NotConfirmed(why)
 
-    async def _switch_off(self, name: str) -> str:
-        """Power the host off. Return '' if that is confirmed, or else an error message."""
+    async def _switch_off(self, name: str) -> str | None:
+        """Power the host off. Return why that is not confirmed, or None if it is."""
         command = self._agent.command
         if self._agent.power_on_first:
             on = await self._run_agent_logged(name, "on")
@@ -306,7 +306,7 @@ class AgentFence:
             return f"{command.name} could not switch {name} off: {off.summary}"
         status = await self._poll_until_off(name) if self._agent.verify else None
         if status is None or status.code == STATUS_OFF:
-            return ""
+            return None
         return f"{command.name} does not report {name} as off: status: {status.summary}"
 
     async def _poll_until_off(self, name: str) -> RunResult:

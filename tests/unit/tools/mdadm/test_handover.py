@@ -256,5 +256,5 @@ array UUID=2 metadata=1.2
 
 
 def test_a_missing_device_cannot_belong_to_the_cluster() -> None:
-    assert passthrough.why_may_be_clustered("/none") == ""
+    assert passthrough.why_may_be_clustered("/none") is None
     assert "it may belong to the cluster" in passthrough.why_may_be_clustered("/dev/null")
