@@ -15,6 +15,7 @@ from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
+from mdcluster.core.rules.copies.verdicts import FailedWrites
 from mdcluster.core.timing import Timing
 
 
@@ -169,7 +170,7 @@ class SuperblocksWritten:
     array: ArrayId
     version: CommitVersion
     written: tuple[DeviceId, ...]
-    failed: tuple[tuple[DeviceId, str], ...]
+    failed: FailedWrites
     refused: str = ""  # why no write was attempted, or ''
 
 

@@ -14,7 +14,6 @@ from mdcluster.core.local.suspensions import ALL_SECTORS
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, Mismatch, SyncKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
-from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies import survivors, verdicts, views
 from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
 from mdcluster.core.rules.geometry import survives_without, sync_end_sectors
@@ -117,17 +116,19 @@ class Md(HostBase):
             disk = self.disk(member.device)
             least = min_current_version(entry.state, member, effect.on_members)
             if not disk.works_for(self.name):
-                failed.append((member.device, Refusal(Code.UNAVAILABLE, "I/O error")))
+                failed.append((member.device, verdicts.Unreachable("I/O error")))
             elif effect.late_writes and disk.nonce and disk.version == ZERO_VERSION:
-                failed.append((member.device, Refusal(Code.BUSY, "it was claimed")))
+                failed.append((member.device, verdicts.StillClaimed("it was claimed")))
             elif disk.write_protected:
-                failed.append((member.device, "it is write-protected"))
+                failed.append((member.device, verdicts.Unusable("it is write-protected")))
             elif member.state is MemberState.IN_SYNC and disk.version < least:
-                failed.append((member.device, "an old copy"))
+                failed.append((member.device, verdicts.Unusable("an old copy")))
             elif self._is_disowned(member.device):
                 failed.append((member.device, verdicts.OnlyClone("a clone")))
             elif disk.plain and not disk.nonce and not entry.state.released:
-                failed.append((member.device, "its superblock is plain: it is not ours"))
+                failed.append(
+                    (member.device, verdicts.Unusable("its superblock is plain: it is not ours"))
+                )
             else:
                 if not (disk.plain and entry.state.released):
                     version = entry.state.released_at if entry.state.released else entry.version

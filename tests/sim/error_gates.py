@@ -13,7 +13,7 @@ from mdcluster.core.effects import Apply, UnblockMembers
 from mdcluster.core.events import MemberFailed, Preempted
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
-from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.rules.copies.verdicts import Unreachable
 from mdcluster.md.kernel.error_gates.gates import PROBE_INTERVAL_S
 from mdcluster.md.kernel.error_gates.state import (
     INITIAL_PHASE_BY_POSITION,
@@ -228,7 +228,7 @@ class GatedArray(MdArray):
 
 class GatedShell(ArrayShell):
     array_class = GatedArray
-    write_error = Refusal(Code.UNAVAILABLE, "no path")
+    write_error = Unreachable("no path")
 
     def __init__(self, host):
         super().__init__(host)

@@ -59,6 +59,7 @@ from mdcluster.core.model.array import ArrayState, BitmapSlot
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, NewMember
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
+from mdcluster.core.rules.copies.verdicts import Unusable, WriteVerdict
 from mdcluster.core.rules.old_copies import min_current_version
 from tests.sim import leave_records
 from tests.sim.copying import WRITE_GATE_CLOSED, SyncSteps
@@ -76,7 +77,7 @@ class ArrayShell(SyncSteps):
     """Runs one daemon's effects that concern arrays."""
 
     array_class = MdArray
-    write_error = "write error"  # the reason reported for a failed superblock write
+    write_error: WriteVerdict = Unusable("write error")  # the verdict on a failed superblock write
 
     def __init__(self, host: Host) -> None:
         self.host = host
@@ -229,19 +230,19 @@ class ArrayShell(SyncSteps):
         entry = effect.entry
         self.torn_if_crashed.pop(entry.key, None)
         written: list[DeviceId] = []
-        failed: list[tuple[DeviceId, str]] = []
+        failed: list[tuple[DeviceId, WriteVerdict]] = []
         for device, disk in disks:
             if disk is None or disk.device != device:
-                failed.append((device, "the disk is not to be found"))
+                failed.append((device, Unusable("the disk is not to be found")))
             elif not disk.is_writable_by(self.host.index):
                 failed.append((device, self.write_error))
             elif _is_old_copy(disk, effect):
-                failed.append((device, "it is an old copy"))
+                failed.append((device, Unusable("it is an old copy")))
             elif not _may_write_superblock(disk, entry.state):
                 if isinstance(entry.state, ArrayState) and entry.state.released:
                     written.append(device)  # the superblock is already plain, and stays unchanged
                 else:
-                    failed.append((device, "its superblock is plain: it is not ours"))
+                    failed.append((device, Unusable("its superblock is plain: it is not ours")))
             else:
                 self.world.check.superblock_written(self.host, disk, entry)
                 disk.write_superblock(entry)

@@ -69,13 +69,14 @@ class WriterWaits:
         state = committed_state(pipeline)
         if pipeline.stage is not Stage.IDLE:
             yield self._stage_wait(pipeline)
-        for device, why in (
+        for device, verdict in (
             pipeline.superblock_errors if isinstance(state, ArrayState) and state.running else ()
         ):
+            why = verdict.message
             text = f"the writer {self._env.name} cannot write the superblock of {device}: {why}"
             transfer = mdcadm("--transfer", NODE)
             ends = Hint("the writer can access the member, or you move the role: ", transfer)
-            if isinstance(verdicts.verdict_of(why), verdicts.Unreachable):
+            if isinstance(verdict, verdicts.Unreachable):
                 yield Wait(
                     pipeline.key, WaitCause.SUPERBLOCKS, text, (self._env.name, device), ends
                 )

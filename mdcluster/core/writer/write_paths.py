@@ -28,11 +28,7 @@ def has_unrecorded_failure(
 
 def must_await_member_path(pipeline: Pipeline, state: ArrayState, ev: SuperblocksWritten) -> bool:
     """Return whether a commit that fails a member must wait until another member is reachable."""
-    away = {
-        device
-        for device, why in ev.failed
-        if isinstance(verdicts.verdict_of(why), verdicts.Unreachable)
-    }
+    away = {device for device, verdict in ev.failed if isinstance(verdict, verdicts.Unreachable)}
     may_return = any(member.device in away for member in state.in_sync)
     is_new = ev.version in pipeline.failure_versions.values()
     return (

@@ -25,7 +25,7 @@ from mdcluster.scheduling.workers import IoTimeoutError
 from mdcluster.write_gate import WriteGateClosedError
 
 _Locate = Callable[[Member], Awaitable[str]]
-WriteResults = tuple[tuple[DeviceId, ...], tuple[tuple[DeviceId, verdicts.WriteVerdict], ...]]
+WriteResults = tuple[tuple[DeviceId, ...], verdicts.FailedWrites]
 
 
 class MemberWriter:

@@ -126,12 +126,12 @@ class DiskEffects:
         written, failed = await self._disks.write_superblocks(
             entry, effect.on_members, late_writes=effect.late_writes
         )
-        found = [verdicts.verdict_of(why) for _, why in failed]
+        found = [verdict for _, verdict in failed]
         if any(isinstance(one, verdicts.Overwritten) for one in found):
             # A member may have been overwritten. The periodic check may be many seconds away.
             await self._ownership.check_for_adoption(ArrayId(entry.key))
         if adopted := [one for one in found if isinstance(one, verdicts.AdoptedElsewhere)]:
-            self._ownership.on_adopted(ArrayId(entry.key), adopted[0])
+            self._ownership.on_adopted(ArrayId(entry.key), adopted[0].message)
         self._driver.note_unwritable(ArrayId(entry.key), dict(failed))
         if failed and await self._ownership.is_preempted():
             written, failed = (), ()

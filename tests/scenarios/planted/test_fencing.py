@@ -6,8 +6,8 @@ from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local.replica import Replica
+from mdcluster.core.rules.copies import verdicts
 from mdcluster.core.writer import reservations
-from mdcluster.core.writer.commit import outages
 from mdcluster.core.writer.term import WriterTerm
 from tests.scenarios.runner import Runner, scenario_path
 from tests.scenarios.script import ScenarioError
@@ -32,6 +32,6 @@ def test_is_caught(monkeypatch, owner, method, scenario, line):
 
 
 def test_a_rejected_write_that_is_taken_for_an_outage_is_caught(monkeypatch):
-    monkeypatch.setattr(outages.verdicts, "verdict_of", outages.verdicts.Unreachable)
+    monkeypatch.setattr(verdicts, "Unusable", verdicts.Unreachable)
     with pytest.raises(ScenarioError, match="expect not saw StartSync"):
         Runner(scenario_path("refusing-source")).run()

@@ -9,9 +9,6 @@ TEXT_CLASSES = {
     "Hint",  # a released message with its commands
     "Requesters",  # released names for events and logs
     "CommandLine",  # a line that is printed without wrapping
-    # The released `SuperblocksWritten` carries these as texts, and `verdict_of` reads their codes.
-    *("_Verdict", "Unreachable", "OnlyClone", "Unusable", "Overwritten"),
-    *("AdoptedElsewhere", "StillClaimed"),
 }
 
 

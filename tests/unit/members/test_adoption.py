@@ -422,7 +422,7 @@ async def test_stock_md_started_it_meanwhile(
     second.set_entry(made)
     written, failed = await second.members.write_superblocks(made)
     assert [device for device, _ in failed] == [state_of(made).members[1].device]
-    assert "busy" in failed[0][1] and len(written) == 1
+    assert "busy" in failed[0][1].message and len(written) == 1
     assert file_contents(array.paths)[1] == before[1]
 
 
@@ -530,7 +530,7 @@ async def test_a_plain_member_is_left_alone(array: PlainArray, tmp_path: Path) -
     assert file_contents(array.paths) == before
     old = replace(made, version=CommitVersion(3, 2))  # This writer does not know of the release.
     written, failed = await second.members.write_superblocks(old)
-    assert written == () and all("it was released" in why for _, why in failed)
+    assert written == () and all("it was released" in why.message for _, why in failed)
     assert file_contents(array.paths) == before
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model.reasons import Code, as_refusal
+from mdcluster.core.rules.copies.verdicts import Unreachable
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.metadata.layout import (
     AREA_OFFSET_BYTES,
@@ -84,4 +84,4 @@ async def test_only_a_path_error_gets_the_retry_time(
 
     monkeypatch.setattr(os, "pwrite", refuse)
     _, failed = await host.members.write_superblocks(entry(state, 4))
-    assert [as_refusal(why).code == Code.UNAVAILABLE for _, why in failed] == [may_be_an_outage] * 2
+    assert [isinstance(why, Unreachable) for _, why in failed] == [may_be_an_outage] * 2

@@ -28,8 +28,8 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion
-from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules.arrays import apply_change
+from mdcluster.core.rules.copies.verdicts import Overwritten, StillClaimed
 from mdcluster.members import area
 from mdcluster.members.area import encode_ring_payload
 from mdcluster.members.claims import claim_disk, undo_claim, why_not_claim
@@ -136,7 +136,7 @@ async def test_an_old_copy_is_not_written_or_it_would_pass_for_the_real_one(
     )
     assert written == (kit.device(0),)
     assert [device for device, _ in failed] == [kit.device(1)]
-    assert "an old copy" in failed[0][1]
+    assert "an old copy" in failed[0][1].message
     assert Path(pair[1]).read_bytes() == old
 
 
@@ -150,7 +150,7 @@ async def test_an_old_copy_is_not_written_while_the_array_is_stopped(
     await host.members.write_superblocks(entry(stopped, 4))
     Path(pair[1]).write_bytes(old)
     _, failed = await host.members.write_superblocks(entry(stopped, 6), CommitVersion(1, 4))
-    assert "an old copy" in failed[0][1]
+    assert "an old copy" in failed[0][1].message
     assert Path(pair[1]).read_bytes() == old
 
 
@@ -193,7 +193,7 @@ async def test_an_old_copy_of_a_member_that_recovers_is_not_written(
     assert failed == ()
     Path(pair[1]).write_bytes(old)
     _, failed = await host.members.write_superblocks(entry(further, 10), CommitVersion(1, 8))
-    assert "an old copy" in failed[0][1]
+    assert "an old copy" in failed[0][1].message
 
 
 async def test_an_older_superblock_of_a_late_writer_makes_no_old_copy(
@@ -269,7 +269,7 @@ async def test_one_missing_member_fails_alone(host: Host, pair: tuple[str, str])
     written, failed = await host.members.write_superblocks(entry(state, 4))
     assert written == (kit.device(0),)
     assert [device for device, _ in failed] == [kit.device(1)]
-    assert str(pair[1]) in failed[0][1]
+    assert str(pair[1]) in failed[0][1].message
 
 
 async def test_an_exchanged_device_is_never_written(
@@ -280,7 +280,7 @@ async def test_an_exchanged_device_is_never_written(
     os.rename(other, pair[1])
     written, failed = await host.members.write_superblocks(entry(state, 4))
     assert written == (kit.device(0),)
-    assert "exchanged" in failed[0][1]
+    assert "exchanged" in failed[0][1].message
     assert not any(block(pair[1], 0, kit.SIZE_BYTES))
 
 
@@ -297,7 +297,7 @@ async def test_a_device_given_away_is_not_taken_back(
     assert "exchanged" in await host.members.clear_own_slot(state, 0)
     host.gate.open(2, 1000)
     written, failed = await host.members.write_superblocks(entry(state, 2, term=2))
-    assert written == () and [why.code for _, why in failed] == [Code.INVALID] * 2
+    assert written == () and [type(why) for _, why in failed] == [Overwritten] * 2
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
 
@@ -381,7 +381,7 @@ async def test_no_write_hides_a_foreign_one(host, pair, part):
     patch(pair[0], at, bytes(BLOCK if part == "superblock" else 2 * BLOCK))
     before = Path(pair[0]).read_bytes()
     written, failed = await host.members.write_superblocks(entry(state, 4))
-    assert (written, [why.code for _, why in failed]) == ((kit.device(1),), [Code.INVALID])
+    assert (written, [type(why) for _, why in failed]) == ((kit.device(1),), [Overwritten])
     assert Path(pair[0]).read_bytes() == before
 
 
@@ -392,7 +392,7 @@ async def test_a_disk_that_a_former_writer_has_claimed_waits_for_it(tmp_path, ho
     successor = Host(tmp_path, 1)
     successor.gate.open(2, 1000)
     written, failed = await successor.members.write_superblocks(first, late_writes=True)
-    assert (written, [why.code for _, why in failed]) == ((), [Code.BUSY] * 2)
+    assert (written, [type(why) for _, why in failed]) == ((), [StillClaimed] * 2)
     assert (await successor.members.write_superblocks(first))[1] == ()
 
 
@@ -607,7 +607,7 @@ async def test_an_image_from_before_the_first_superblock_is_an_old_copy(
     again = Host(tmp_path, 1)
     again.set_entry(made)
     written, failed = await again.members.write_superblocks(made, made.version)
-    assert written == (kit.device(0),) and "an old copy" in failed[0][1]
+    assert written == (kit.device(0),) and "an old copy" in failed[0][1].message
 
 
 async def test_a_disk_taken_since_its_scan_is_not_claimed(
@@ -883,7 +883,7 @@ async def test_a_hanging_device_delays_only_itself(
             skip_time(LIMIT_S)
             written, failed = await writing
         assert written == (kit.device(0),)
-        assert f"no answer within {LIMIT_MS} ms" in failed[0][1]
+        assert f"no answer within {LIMIT_MS} ms" in failed[0][1].message
         written, failed = await host.members.write_superblocks(entry(state, 6))
         assert written == (kit.device(0),) and host.members.workers.running_calls == 1
     finally:

@@ -17,7 +17,7 @@ A second path to the member looks like a clone. Only a write can tell them apart
 overwritten only after the member has failed to show a nonce that was written to the clone.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, assert_never
 
@@ -25,7 +25,7 @@ from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Refusal
-from mdcluster.core.rules.copies.verdicts import OnlyClone
+from mdcluster.core.rules.copies.verdicts import FailedWrites, OnlyClone
 
 
 class Answer(NamedTuple):
@@ -72,7 +72,7 @@ def nodes_to_ask(state: ArrayState, recorded: Sequence[NodeId], me: NodeId) -> t
     return () if is_starting else tuple(dict.fromkeys((*running, *recorded)))
 
 
-def cloned_members(state: ArrayState, failed: Iterable[tuple[DeviceId, str]]) -> tuple[Member, ...]:
+def cloned_members(state: ArrayState, failed: FailedWrites) -> tuple[Member, ...]:
     """Return the current members of which the writer has found only a clone."""
     cloned = {device for device, verdict in failed if isinstance(verdict, OnlyClone)}
     return tuple(member for member in state.in_sync if member.device in cloned)

@@ -4,7 +4,6 @@ Neither a short outage nor an outage of all storage may fail a member. So an unr
 failed only after the reachable members have had all the data for the whole retry time.
 """
 
-from collections.abc import Sequence
 from typing import assert_never
 
 from mdcluster.core.env import Env
@@ -29,15 +28,15 @@ class SuperblockOutages:
         return any(now_ms - began_ms < retry_ms for began_ms in since_ms)
 
     def members_to_fail(
-        self, state: ArrayState, failed: Sequence[tuple[DeviceId, str]], now_ms: int
+        self, state: ArrayState, failed: verdicts.FailedWrites, now_ms: int
     ) -> dict[DeviceId, FailureKind]:
         """Return the members to fail, given the errors of one attempt to write all superblocks."""
         before = self._since_ms.pop(state.uuid, {})
         retry_ms = self._env.config.path_retry_ms
         away: list[DeviceId] = []
         due: dict[DeviceId, FailureKind] = {}
-        for device, why in failed:
-            match verdict := verdicts.verdict_of(why):
+        for device, verdict in failed:
+            match verdict:
                 case verdicts.Overwritten():
                     pass  # The header poll reports these together, as the array may need one.
                 case verdicts.Unreachable():

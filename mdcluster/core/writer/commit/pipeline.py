@@ -10,6 +10,7 @@ from mdcluster.core.model.changes import BumpEventCount, Change
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.reasons import ReplyState
+from mdcluster.core.rules.copies.verdicts import FailedWrites
 from mdcluster.core.rules.old_copies import AcceptedOldCopies
 from mdcluster.core.writer.commit.dropped_members import DroppedMembers
 
@@ -91,7 +92,7 @@ class Pipeline:
     failure_versions: dict[DeviceId, CommitVersion] = field(default_factory=dict)  # this term only
     sent_versions: dict[Incarnation, CommitVersion] = field(default_factory=dict)  # newest per node
     leave_records: dict[Incarnation, LeaveRecord] = field(default_factory=dict)
-    superblock_errors: tuple[tuple[DeviceId, str], ...] = ()  # from the latest superblock write
+    superblock_errors: FailedWrites = ()  # from the latest superblock write
     dropped_members: DroppedMembers = field(default_factory=DroppedMembers)
 
     def must_apply_on(self, incarnation: Incarnation, state: ArrayState) -> bool:

@@ -157,8 +157,8 @@ class SuperblockWrites(Part):
         else:
             pipeline.superblock_retry_ms = 0
             self.stable_state.note_version_on_members(pipeline.key, ev.version)
-        for device, why in ev.failed:
-            self.hooks.superblock_failed(entry.state, device, why, due.get(device))
+        for device, verdict in ev.failed:
+            self.hooks.superblock_failed(entry.state, device, verdict.message, due.get(device))
         self._unblocking.send_apply_to_all(pipeline)
 
     def _superblock_stall_reason(
@@ -166,9 +166,8 @@ class SuperblockWrites(Part):
     ) -> str:
         """Return why the superblock writes must be retried before nodes get the commit, or ''."""
         former = self.hooks.former_writers
-        found = (verdicts.verdict_of(why) for _, why in ev.failed)
-        if busy := [one for one in found if isinstance(one, verdicts.StillClaimed)]:
-            return former.fence_silent_writers(former.possibly_writing) or busy[0]
+        if busy := [one for _, one in ev.failed if isinstance(one, verdicts.StillClaimed)]:
+            return former.fence_silent_writers(former.possibly_writing) or busy[0].message
         unrecorded = has_unrecorded_failure(
             state, ev.written, self.stable_state.version_on_members(state.uuid)
         )

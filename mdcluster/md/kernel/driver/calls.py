@@ -17,7 +17,7 @@ from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, poll_delays_
 from mdcluster.scheduling.tasks import start_job
 from mdcluster.scheduling.workers import Workers
 
-log = logging.getLogger("mdcluster.md.kernel.driver.driver")
+log = logging.getLogger("mdcluster.md.kernel.driver")
 T = TypeVar("T")
 
 THREADS_PER_ARRAY: Final = 8
