@@ -1,4 +1,4 @@
-"""The identity of a control socket client, as reported by the kernel."""
+"""The identity of a Unix socket's peer, as reported by the kernel."""
 
 import _socket as socket  # This loads faster than the `socket` module.
 import os
@@ -22,6 +22,11 @@ class Credentials(NamedTuple):
 def peer_credentials(sock: socket.socket) -> Credentials:
     pid, uid, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
     return _process_credentials(pid, uid)
+
+
+def peer_pid(sock: socket.socket) -> int:
+    pid, _, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+    return int(pid)
 
 
 def own_credentials() -> Credentials:

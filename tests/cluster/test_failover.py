@@ -6,83 +6,16 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 
 import pytest
 
-from mdcluster.failover.model.records import Mailbox
-from mdcluster.host.processes import stat_fields
 from tests import released
 from tests.cluster.support.commands import assert_succeeded, create, mdcadm, refusal
-from tests.cluster.support.harness import Cluster
+from tests.cluster.support.failovers import Failover
 from tests.cluster.support.mixed_releases import CURRENT_PYTHON, ReleaseDaemon
 from tests.nbd_client import NbdClient
 
 pytestmark = pytest.mark.cluster
-
-PROGRAM = """#!/bin/sh
-cd "${0%/*}"
-test ! -e "fail-$MDCLUSTER_ACTION" || exit 3
-rm -f "running/$MDCLUSTER_NODE"
-test "$MDCLUSTER_ACTION" = start || exit 0
-ls running >>twice
-test -S "$MDCLUSTER_DEVICES" && : >"running/$MDCLUSTER_NODE"
-"""
-SETTINGS = """
-[failover]
-start_program = "{program}"
-stop_program = "{program}"
-timeout_ms = {timeout_ms}
-[timing]
-retry_max_ms = 100
-fence_delay_ms = 3000
-"""
-
-
-class Failover(Cluster):
-    def __init__(self, base, timeout_ms=60_000):
-        self.program = base / "service"
-        self.program.write_text(PROGRAM)
-        self.program.chmod(0o755)
-        (base / "running").mkdir()
-        settings = SETTINGS.format(program=self.program, timeout_ms=timeout_ms)
-        super().__init__(base, settings=settings)
-
-    def __exit__(self, *error):
-        super().__exit__(*error)
-        self.until(lambda: not any(map(self.agent_pid, "abc")), "the agents end")
-
-    def start_all(self):
-        super().start_all()
-        create(self, "a", "r", [self.image(x, 8) for x in "xy"], "--assume-clean", "--exclusive")
-
-    def mailbox(self, node):
-        return Mailbox(self[node].socket.parent)
-
-    def agent_pid(self, node):
-        file = self.mailbox(node).directory / "pid"
-        pid = int(file.read_text() or 0) if file.exists() else 0
-        return pid if stat_fields(Path(f"/proc/{pid}"))[:1] not in ([], ["Z"]) else 0
-
-    def command(self, *words):
-        assert_succeeded(mdcadm(self, "c", *words))
-
-    def group(self):
-        return self["c"].status().failovers[0]
-
-    def running(self):
-        assert (self.base / "twice").read_text() == ""
-        return "".join(os.listdir(self.base / "running"))
-
-    def until_runs_on(self, node):
-        def runs():
-            return (self.group().state, self.group().owner, self.running()) == (
-                "running",
-                node,
-                node,
-            )
-
-        self.until(runs, f"it runs on {node}")
 
 
 def test_the_services_follow_moves_kills_and_stops(tmp_path):

@@ -22,11 +22,11 @@ async def until(reached):
 
 
 class Rig(FakeHost):
-    setup, is_outdated = SYSTEMD, False
+    setup = SYSTEMD
 
     async def start_agent(self):
         self.mailbox.socket.unlink(missing_ok=True)
-        self.agent = asyncio.create_task(agent.Agent(self.host, lambda: self.is_outdated).serve())
+        self.agent = asyncio.create_task(agent.Agent(self.host).serve())
         await until(self.mailbox.socket.exists)
         reader, self.daemon = await asyncio.open_unix_connection(self.mailbox.socket)
         self.daemon.write(b"\n")

@@ -6,15 +6,15 @@ has changed its file: the daemon's plan or lease, or the agent's report.
 Any other connection carries one question. A `Spec` asks for the check of a failover, and the `_KEY`
 constants in `records.py` describe the other questions.
 
-The agent ends when no daemon is connected and nothing runs.
+The agent ends when no daemon is connected and nothing runs. After an upgrade, the daemon replaces
+it (`handlers/failover/replacement.py`).
 """
 
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from contextlib import suppress
-from enum import Enum, auto
 from typing import Any, Final
 
 from mdcluster.control.json_records import from_json
@@ -52,19 +52,11 @@ long sleep could miss the end of the service lease."""
 WAKE_DELAY_PER_FAILOVER_S: Final = 0.1
 SYSTEMD_WAIT_S: Final = 5.0
 FIRST_CONTACT_MS: Final = 5000
-REPLACEMENT_MS: Final = 3000
-"""After an upgrade, an agent with running failovers restarts itself only if this much of the
-service lease is left."""
-
-
-class Ending(Enum):
-    IDLE = auto()
-    OUTDATED = auto()
 
 
 class Agent:
-    def __init__(self, host: Host, is_outdated: Callable[[], bool]) -> None:
-        self._host, self._is_outdated = host, is_outdated
+    def __init__(self, host: Host) -> None:
+        self._host = host
         self._commands = host.commands_of("agent")
         self._unit_files = systemd.UnitFiles(host)
         self._wake = asyncio.Event()
@@ -79,9 +71,9 @@ class Agent:
         self._chores: set[asyncio.Task[None]] = set()  # These must end before the agent does.
         self._installed: tuple[list[Spec], HostSetup] | None = None
         self._listed_guests: set[str] | None = None
-        self._is_leaving = self._is_rebooting = self._wants_replacement = self._is_wake_due = False
+        self._is_leaving = self._is_rebooting = self._is_wake_due = False
 
-    async def serve(self) -> Ending:
+    async def serve(self) -> None:
         for run in self._runs.values():
             self._spawn(self._workers, run.work())
         self._tick()
@@ -90,13 +82,12 @@ class Agent:
         server = await asyncio.start_unix_server(self._on_connection, self._host.mailbox.socket)
         self._host.mailbox.socket.chmod(0o600)
         try:
-            while (ending := self._ending()) is None:
+            while not self._is_finished():
                 with suppress(TimeoutError):
                     async with asyncio.timeout(self._sleep_s()):
                         await self._wake.wait()
                 self._wake.clear()
                 self._tick()
-            return ending
         finally:
             server.close()
             for daemon in self._daemons:
@@ -141,18 +132,13 @@ class Agent:
         left_ms = self._host.lease_left_ms()
         return min(left_ms / 1000, TICK_S) if left_ms > 0 else TICK_S
 
-    def _ending(self) -> Ending | None:
+    def _is_finished(self) -> bool:
         live = self._live_runs
-        if self._chores:
-            return None
+        if self._chores or not self._is_alone:
+            return False
         # A failed stop is repeated for ever, but a deleted sandbox must leave no process behind.
         has_failed = all(x.stop_error and x.progress.setup.is_embedded for x in live)
-        if self._is_alone and has_failed and not (live and self._host.mailbox.directory.exists()):
-            return Ending.IDLE
-        has_time = not live or self._host.lease_left_ms() >= REPLACEMENT_MS
-        if self._wants_replacement and has_time and all(run.is_steady for run in live):
-            return Ending.OUTDATED
-        return None
+        return has_failed and not (live and self._host.mailbox.directory.exists())
 
     def _tick(self) -> None:
         self._plan = plan = self._host.mailbox.plan()
@@ -304,7 +290,7 @@ class Agent:
 
     async def _follow_daemon(self, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
         self._daemons.add(to)
-        self._awaits_daemon_until_ms, self._wants_replacement = 0, self._is_outdated()
+        self._awaits_daemon_until_ms = 0
         to.write(b"\n")
         try:
             self._wake.set()

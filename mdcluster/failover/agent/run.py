@@ -85,11 +85,6 @@ class Run:
     def is_down(self) -> bool:
         return self._phase is RunPhase.DOWN
 
-    @property
-    def is_steady(self) -> bool:
-        is_sending = bool(self.progress.duty.guest)
-        return self.is_down or (self._phase is RunPhase.WATCHING and not is_sending)
-
     def want(self, job: Job) -> None:
         """Remember `job` and wake the loop in `work`, if the job has newer services or gives this
         host a different role in a live migration.

@@ -12,13 +12,11 @@ import logging
 import os
 import subprocess
 import sys
-from contextlib import suppress
 from itertools import count
 from typing import IO, Final, NamedTuple, cast
 
 log = logging.getLogger("mdcluster.daemon")
 
-_EXIT_WAIT_S: Final = 0.1
 PROGRAM: Final = """\
 import _thread, posix, sys
 
@@ -68,16 +66,6 @@ class Prober:
         """
         if self._child and self._child.cancel(point):
             self._child.end()
-
-    def close(self) -> None:
-        """Kill the child, and wait only briefly to reap it, since one of its threads may hang.
-
-        An agent that replaces this one would not reap the child.
-        """
-        if self._child:
-            self._child.end()
-            with suppress(subprocess.TimeoutExpired):
-                self._child.process.wait(_EXIT_WAIT_S)
 
 
 class _Child:

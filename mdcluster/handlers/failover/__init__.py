@@ -12,8 +12,9 @@ Before a planned move, `users.py` asks the owner for other users of the arrays, 
 asks whether the guests can migrate live.
 
 On each node, `link.py` passes the core's orders and these questions to the agent (`failover/`), and
-its reports back. `launcher.py` starts the agent, and `queries.py` has the checks that the daemon
-runs itself. `bundle_exchange.py` copies the guests' definitions between the nodes.
+its reports back. `launcher.py` starts the agent, and `replacement.py` replaces it after an upgrade.
+`queries.py` has the checks that the daemon runs itself. `bundle_exchange.py` copies the guests'
+definitions between the nodes.
 
 `requests/failover.py` builds the changes, and `status/failover/` describes the result. mdcadm's
 side is in `tools/cli/failover.py` and `tools/commands/failover.py`.

@@ -37,6 +37,11 @@ class Launcher:
             await asyncio.sleep(POLL_S)
         return await asyncio.open_unix_connection(self.mailbox.socket)
 
+    def launch_successor(self) -> None:
+        """Make sure that another agent follows the one that is about to be ended."""
+        if not self.has_systemd:  # systemd restarts the unit by itself.
+            self._launch()
+
     def _has_child(self) -> bool:
         return self._child is not None and self._child.poll() is None
 

@@ -47,9 +47,10 @@ from mdcluster.handlers.failover.bundle_exchange import Exchange
 from mdcluster.handlers.failover.guest_checks import Inspector
 from mdcluster.handlers.failover.launcher import POLL_S, Launcher
 from mdcluster.handlers.failover.queries import HostQueries
+from mdcluster.handlers.failover.replacement import Replacer
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.runtime.loop import Runtime
-from mdcluster.scheduling.tasks import start_monitor
+from mdcluster.scheduling.tasks import start_job, start_monitor
 
 log = logging.getLogger("mdcluster.daemon")
 
@@ -70,7 +71,7 @@ class AgentLink:
     ) -> None:
         self._node, self._runtime, self._settings = node, runtime, settings
         self._launcher = Launcher(settings().paths.run_dir)
-        self._mailbox = self._launcher.mailbox
+        self._mailbox, self._replacer = self._launcher.mailbox, Replacer(self._launcher)
         self._written, self._report = self._mailbox.plan(), self._mailbox.report()
         # The arrays of an embedded daemon have ended with it.
         least = Action.ABORT if self._written.setup.is_embedded else Action.RUN
@@ -283,6 +284,8 @@ class AgentLink:
 
     async def _follow_agent(self) -> None:
         reader, writer = await self._launcher.connect()
+        replacing = self._replacer.replace_if_outdated(writer.get_extra_info("socket"))
+        replacement = start_job("failover agent replacement", replacing)
         try:
             writer.write(b"\n")
             while await reader.read(4096):
@@ -295,6 +298,7 @@ class AgentLink:
                 self._tell_core()
                 self.publish()
         finally:
+            replacement.cancel()
             self._agent = None
             self._is_connected.clear()
             writer.close()

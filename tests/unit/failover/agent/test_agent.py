@@ -45,7 +45,7 @@ async def test_a_group_starts_in_order_stops_in_reverse_and_leaves_nothing(rig):
     (units / "foreign.mount").write_text("[Unit]\n")
     rig.plan()
     rig.daemon.close()
-    assert await rig.agent is agent.Ending.IDLE
+    await rig.agent
     assert [path.name for path in units.rglob("*") if path.is_file()] == ["foreign.mount"]
 
 
@@ -214,9 +214,7 @@ async def test_units_in_the_wrong_order_are_refused(tmp_path):
 async def test_an_upgraded_agent_takes_over_without_a_step(rig):
     await rig.up()
     await rig.kill_agent()
-    rig.is_outdated = True
     await rig.start_agent()
-    assert await rig.agent is agent.Ending.OUTDATED
     assert await rig.reaches("up") == []
 
 
@@ -245,7 +243,7 @@ async def test_an_embedded_daemons_agent_leaves_the_host_alone_and_ends_with_it(
     rig.order(Action.RUN, reboot_reason="fenced")
     assert await rig.reaches("up") == ["/start"]
     rig.daemon.close()
-    assert await rig.agent is agent.Ending.IDLE
+    await rig.agent
     assert await rig.reaches("down") == ["/stop"]
 
 

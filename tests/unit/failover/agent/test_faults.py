@@ -10,7 +10,7 @@ import pytest
 
 from mdcluster.core.model.failover import Action, Failover, ServiceStatus
 from mdcluster.core.rules.failover.retries import with_status
-from mdcluster.failover.agent import agent, link_watch, run
+from mdcluster.failover.agent import link_watch, run
 from mdcluster.failover.host import address_probe
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.network import Assignment
@@ -465,5 +465,5 @@ async def test_a_failed_stop_is_repeated_after_an_embedded_daemon_has_gone(rig, 
         shutil.rmtree(rig.mailbox.directory)
     else:
         rig.failing = set()
-    assert await rig.agent is agent.Ending.IDLE
+    await rig.agent
     assert rig.states() == ([] if is_deleted else [(1, "down")])

@@ -47,7 +47,8 @@ async def fake(tmp_path, monkeypatch):
     monkeypatch.setattr(prober, "PROGRAM", program)
     monkeypatch.setattr(file_system_watch, "PROBE_WAIT_S", TIMEOUT_S)
     yield fake
-    fake.host.prober.close()
+    for child in fake.children:
+        child.kill()
     await until(lambda: all(child.returncode is not None for child in fake.children))
 
 

@@ -1,0 +1,95 @@
+"""A real daemon replaces a real agent of the previous release, under running services."""
+
+import os
+import select
+import signal
+import subprocess
+from contextlib import contextmanager
+from itertools import groupby
+
+import pytest
+
+from tests import released
+from tests.cluster.support.failovers import Failover
+
+pytestmark = pytest.mark.cluster
+
+# The imports come first, so that this agent is ready before the daemon can launch its own.
+OLD_AGENT = """
+import pathlib, sys
+from mdcluster.daemon._failover.main import main
+print(flush=True)
+input()
+sys.exit(main(pathlib.Path(sys.argv[1])))
+"""
+# It also records each call, and waits while the file "slow" exists.
+PROLOGUE = """#!/bin/sh
+echo "$MDCLUSTER_NODE $MDCLUSTER_ACTION" >>"${0%/*}/calls"
+while test -e "${0%/*}/slow"; do sleep 0.1; done
+"""
+
+
+@pytest.fixture(scope="module")
+def old_python(tmp_path_factory):
+    return released.install(tmp_path_factory.mktemp("old"), released.PREVIOUS)
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    # The service lease is a little shorter than this delay.
+    with Failover(tmp_path, fence_delay_ms=6500) as cluster:
+        cluster.program.write_text(PROLOGUE + cluster.program.read_text())
+        cluster.start_all()
+        cluster.command("--failover", "r", "--prefer=a,b,c")
+        cluster.until_runs_on("a")
+        yield cluster
+
+
+def calls(cluster):
+    return (cluster.base / "calls").read_text().splitlines()
+
+
+@contextmanager
+def old_agent(cluster, python, node):
+    """Put an agent of the previous release in the place of the node's agent."""
+    command = [*python, "-c", OLD_AGENT, cluster.mailbox(node).run_dir]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as agent:
+        try:
+            agent.stdout.readline()
+            with open(os.pidfd_open(cluster.agent_pid(node))) as current:
+                signal.pidfd_send_signal(current.fileno(), signal.SIGKILL)
+                select.select([current], [], [])
+            os.write(agent.stdin.fileno(), b"\n")
+            cluster.until(lambda: cluster.agent_pid(node) == agent.pid, "the old agent runs")
+            yield agent
+        finally:
+            agent.kill()
+
+
+def until_replaced(cluster, node, agent):
+    cluster.until(lambda: cluster.agent_pid(node) not in (0, agent.pid), "a new agent runs")
+    assert agent.wait() == -signal.SIGTERM
+
+
+def test_the_services_keep_running_while_the_agent_is_replaced(cluster, old_python):
+    for node in "ab":  # The first is the owner, and the second only a candidate.
+        with old_agent(cluster, old_python, node) as agent:
+            until_replaced(cluster, node, agent)
+    agents = [*map(cluster.agent_pid, "abc")]
+    cluster.until_runs_on("a")
+    assert calls(cluster) == ["a start"]
+    cluster.command("--failover-move", "r", "b")
+    cluster.until_runs_on("b")
+    assert calls(cluster) == ["a start", "a stop", "b start"]
+    assert [*map(cluster.agent_pid, "abc")] == agents
+
+
+def test_the_new_agent_stops_the_services_of_a_daemon_that_dies_meanwhile(cluster, old_python):
+    with old_agent(cluster, old_python, "a") as agent:
+        with open(os.pidfd_open(agent.pid)) as pidfd:
+            assert select.select([pidfd], [], [], 60)[0]
+        cluster["a"].kill()
+        assert agent.wait() == -signal.SIGTERM
+    cluster.until_runs_on("b")
+    # The lease may end while the agent still waits for a daemon. That pause also runs the stop.
+    assert [call for call, _ in groupby(calls(cluster))] == ["a start", "a stop", "b start"]
