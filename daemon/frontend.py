@@ -23,7 +23,7 @@ from mdcluster.daemon.mdstat.publisher import MdstatCopy
 from mdcluster.daemon.monitors.carrier import report_carrier
 from mdcluster.daemon.monitors.shared_disks import report_shared_disks
 from mdcluster.daemon.node_verbs import NodeVerbs
-from mdcluster.daemon.startup import Core, EffectHandlers, Network
+from mdcluster.daemon.startup import ClusterNetwork, Core, EffectHandlers
 from mdcluster.fence.watchdog.pretimeout import kept_pretimeout_text
 from mdcluster.handlers.clone_monitor import clone_waits, clone_warnings, log_clones
 from mdcluster.handlers.dispatcher import Dispatcher, Reloader
@@ -67,7 +67,7 @@ class Frontend:
         live_config: LiveConfig,
         core: Core,
         effects: EffectHandlers,
-        network: Network,
+        network: ClusterNetwork,
         more_checks: Sequence[Callable[[], Awaitable[list[Finding]]]],
         more_advice: Sequence[Callable[[], Awaitable[list[Finding]]]],
         facts: FactSource,

@@ -50,7 +50,7 @@ class Service:
 
     _core: startup.Core  # `_start` assigns these three parts.
     _effects: startup.EffectHandlers
-    _network: startup.Network
+    _network: startup.ClusterNetwork
 
     def __init__(self, config: DaemonConfig, notifier: SystemdNotifier) -> None:
         self._live_config = LiveConfig(config)

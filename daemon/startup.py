@@ -103,7 +103,7 @@ class EffectHandlers:
 
 
 @dataclass(frozen=True, slots=True)
-class Network:
+class ClusterNetwork:
     peers: Peers
     revocations: Revocations
     witnesses: WitnessService
@@ -234,7 +234,7 @@ def build_network(
     core: Core,
     executor: Executor,
     logger: observe.EventLogger,
-) -> Network:
+) -> ClusterNetwork:
     settings, config = live.settings, live.config
     node, runtime, me = core.node, core.runtime, core.runtime.me
     revocations = Revocations(settings.paths.state_dir, ViewCache(node, runtime), runtime.feed)
@@ -267,7 +267,7 @@ def build_network(
     owned.callback(witnesses.close)
     runtime.access_witness = witnesses.start
     witnesses.configure(settings.quorum)
-    return Network(peers, revocations, witnesses)
+    return ClusterNetwork(peers, revocations, witnesses)
 
 
 def _open_state_dir(

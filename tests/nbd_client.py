@@ -19,18 +19,18 @@ from typing import Final, Self
 
 from mdcluster.md.embedded.nbd import protocol as proto
 from mdcluster.md.embedded.nbd.protocol import (
-    Command,
     CommandFlag,
-    Export,
     ExportFlag,
+    ExportInfo,
     HandshakeFlag,
     Info,
     InfoRequest,
+    NbdCommand,
     NbdError,
+    NbdOption,
     NbdProtocolError,
-    Option,
+    NbdRequest,
     OptionReply,
-    Request,
 )
 from mdcluster.md.embedded.nbd.socket import StreamSocket
 from tests.support import nbd_codec
@@ -63,7 +63,7 @@ class _PendingRequest:
 class NbdClient:
     """One connection to an export, created by `connect`. As a context manager, it closes itself."""
 
-    def __init__(self, stream: StreamSocket, export: Export, requests_max: int) -> None:
+    def __init__(self, stream: StreamSocket, export: ExportInfo, requests_max: int) -> None:
         """Use `connect` instead. `stream` must have just completed the handshake."""
         self._stream = stream
         self._export = export
@@ -111,7 +111,7 @@ class NbdClient:
         if length_bytes > proto.PAYLOAD_MAX_BYTES:
             raise ValueError(f"a read of {length_bytes} bytes; split it")
         data = memoryview(bytearray(length_bytes))
-        await self._request(Command.READ, offset_bytes, length_bytes, buffer=data)
+        await self._request(NbdCommand.READ, offset_bytes, length_bytes, buffer=data)
         return data.toreadonly()
 
     async def write(
@@ -120,21 +120,21 @@ class NbdClient:
         """Write `data`. With `fua`, the data is durable when the call returns."""
         if len(data) > proto.PAYLOAD_MAX_BYTES:
             raise ValueError(f"a write of {len(data)} bytes; split it")
-        await self._request(Command.WRITE, offset_bytes, len(data), payload=data, fua=fua)
+        await self._request(NbdCommand.WRITE, offset_bytes, len(data), payload=data, fua=fua)
 
     async def flush(self) -> None:
         """Make all completed writes durable."""
-        await self._request(Command.FLUSH, 0, 0)
+        await self._request(NbdCommand.FLUSH, 0, 0)
 
     async def trim(self, offset_bytes: int, length_bytes: int, *, fua: bool = False) -> None:
         """Tell the server that the data in the range is no longer needed."""
-        await self._request(Command.TRIM, offset_bytes, length_bytes, fua=fua)
+        await self._request(NbdCommand.TRIM, offset_bytes, length_bytes, fua=fua)
 
     async def write_zeroes(
         self, offset_bytes: int, length_bytes: int, *, fua: bool = False
     ) -> None:
         """Zero the range without sending a payload."""
-        await self._request(Command.WRITE_ZEROES, offset_bytes, length_bytes, fua=fua)
+        await self._request(NbdCommand.WRITE_ZEROES, offset_bytes, length_bytes, fua=fua)
 
     async def close(self, timeout_s: float = 10.0) -> None:
         """Disconnect cleanly, letting the server answer the requests in flight. Ignore errors.
@@ -143,7 +143,7 @@ class NbdClient:
         """
         with suppress(OSError, TimeoutError):
             async with asyncio.timeout(timeout_s):
-                await self._stream.send(Request(Command.DISCONNECT, 0).pack())
+                await self._stream.send(NbdRequest(NbdCommand.DISCONNECT, 0).pack())
                 await asyncio.wait([self._reader])
         await self.abort()
 
@@ -161,7 +161,7 @@ class NbdClient:
 
     async def _request(
         self,
-        command: Command,
+        command: NbdCommand,
         offset_bytes: int,
         length_bytes: int,
         *,
@@ -177,7 +177,7 @@ class NbdClient:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._pending[cookie] = _PendingRequest(memoryview(b"") if buffer is None else buffer, done)
         flags = CommandFlag.FUA if fua else CommandFlag(0)
-        request = Request(command, cookie, offset_bytes, length_bytes, flags)
+        request = NbdRequest(command, cookie, offset_bytes, length_bytes, flags)
         try:
             await self._stream.send(request.pack(), payload)
         except OSError:
@@ -220,19 +220,19 @@ class NbdClient:
             pending.done.set_result(None)
 
 
-async def _negotiate(stream: StreamSocket, name: str) -> Export:
+async def _negotiate(stream: StreamSocket, name: str) -> ExportInfo:
     """Run the handshake with NBD_OPT_GO, and return the export's size and flags."""
     offered = nbd_codec.decode_greeting(await stream.receive(nbd_codec.GREETING_BYTES))
     wanted = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
     await stream.send(nbd_codec.encode_client_flags(offered & wanted))
-    await stream.send(nbd_codec.encode_option(Option.GO, InfoRequest(name).pack()))
-    export: Export | None = None
+    await stream.send(nbd_codec.encode_option(NbdOption.GO, InfoRequest(name).pack()))
+    export: ExportInfo | None = None
     for _ in range(_INFO_REPLIES_MAX):
         header = nbd_codec.decode_option_reply(
             await stream.receive(nbd_codec.OPTION_REPLY_HEADER_BYTES)
         )
         data = await stream.receive(header.length_bytes)
-        if header.option != Option.GO:
+        if header.option != NbdOption.GO:
             raise NbdProtocolError(f"a reply to option {header.option}, which was not sent")
         if header.reply == OptionReply.ACK and export is not None:
             return export

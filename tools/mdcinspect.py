@@ -25,7 +25,7 @@ from mdcluster.tools.inspection.copies import show_copies
 from mdcluster.tools.inspection.extract import extract
 from mdcluster.tools.inspection.forks import find_forks
 from mdcluster.tools.inspection.quorum_disk import add_quorum_disk, is_quorum_disk
-from mdcluster.tools.inspection.report import Report, Section
+from mdcluster.tools.inspection.report import InspectionReport, Section
 from mdcluster.tools.output import discard_stdout, prepare_streams
 from mdcluster.version import VERSION
 
@@ -41,7 +41,7 @@ SCAN_PAUSE_S: Final = 0.1
 
 
 class View(NamedTuple):
-    make_report: Callable[[ScanResult], Report]
+    make_report: Callable[[ScanResult], InspectionReport]
     description: str
     example: str
     needs_rings: bool = False  # The scan must also read the commit rings.
@@ -91,13 +91,13 @@ VIEWS: Final = {
     ),
 }
 EXTRACT_VIEW: Final = View(
-    lambda _: Report(),
+    lambda _: InspectionReport(),
     "the array's data, copied to a new image file; also of one half of a fork",
     "mdcinspect extract --output=half.img /dev/sdc",
     needs_rings=True,
 )
 _COPIES_VIEW: Final = View(
-    lambda _: Report(),
+    lambda _: InspectionReport(),
     "each member's copy of some sectors of the array, and where they differ",
     "mdcinspect copies --sectors=4096-4103 --output=copies /dev/sdb /dev/sdc",
     needs_rings=True,
@@ -193,7 +193,9 @@ def _run(argv: Sequence[str] | None) -> int:
     return EXIT_DAMAGED if problems else EXIT_OK
 
 
-def _scan_until_stable(view: View, paths: Sequence[str]) -> tuple[Report, list[MetadataError]]:
+def _scan_until_stable(
+    view: View, paths: Sequence[str]
+) -> tuple[InspectionReport, list[MetadataError]]:
     """Scan until no new problem appears, at most `SCANS_MAX` times, and return the last result.
     Members are read in turn, so a commit in flight can look inconsistent in a single scan."""
     known_versions: Mapping[UUID, tuple[int, int]] = {}
@@ -210,7 +212,7 @@ def _scan_until_stable(view: View, paths: Sequence[str]) -> tuple[Report, list[M
 
 def _scan_once(
     view: View, paths: Sequence[str], known_versions: Mapping[UUID, tuple[int, int]]
-) -> tuple[Report, Mapping[UUID, tuple[int, int]]]:
+) -> tuple[InspectionReport, Mapping[UUID, tuple[int, int]]]:
     disks = [path for path in paths if view is VIEWS["quorum-disk"] and is_quorum_disk(path)]
     found = scan([path for path in paths if path not in disks], view.needs_rings, known_versions)
     report = view.make_report(found)
@@ -220,7 +222,7 @@ def _scan_once(
     return report, found.newest_versions
 
 
-def _print_json(view: str, report: Report, problems: Sequence[MetadataError]) -> None:
+def _print_json(view: str, report: InspectionReport, problems: Sequence[MetadataError]) -> None:
     document = {view: report.json_items, "problems": [problem.as_dict() for problem in problems]}
     if report.witnesses:
         document["witnesses"] = report.witnesses

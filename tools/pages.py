@@ -5,7 +5,7 @@ import textwrap
 from pathlib import Path
 from typing import Final
 
-from mdcluster.tools.cli.options import Mode, Option, OptionKind, OptionSupport
+from mdcluster.tools.cli.options import CliMode, Option, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTION_GROUPS, OPTIONS
 from mdcluster.tools.cli.verb_help import GENERAL_EXIT_CODES, VERB_HELP, description, options_of
 
@@ -265,7 +265,7 @@ def _man_names(option: Option) -> str:
 
 
 def _man_description(option: Option) -> str:
-    modes = "any" if set(option.modes) == set(Mode) else ", ".join(option.modes)
+    modes = "any" if set(option.modes) == set(CliMode) else ", ".join(option.modes)
     sentences = (
         description(option),
         "" if option.kind is OptionKind.MODE else f"Mode: {option.required_mode or modes}.",

@@ -33,7 +33,7 @@ MS_BIND: Final = 0x1000  # linux/mount.h
 MNT_DETACH: Final = 2
 
 
-class BindMount:
+class TemporaryBindMount:
     """Mounts `file` over `target`. The methods block, so do not call them from the event loop."""
 
     def __init__(self, file: Path, target: Path) -> None:

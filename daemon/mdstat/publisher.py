@@ -23,7 +23,7 @@ from typing import Final
 from mdcluster.control.arrays import MdstatData
 from mdcluster.control.mdstat_text import MdstatRenderer
 from mdcluster.core.model.array import ArrayState
-from mdcluster.daemon.mdstat.bind_mount import BindMount
+from mdcluster.daemon.mdstat.bind_mount import TemporaryBindMount
 from mdcluster.daemon.mdstat.file_reader import ChildReader, read_all
 from mdcluster.host.files import Sync, replace_file
 from mdcluster.runtime import observe
@@ -57,7 +57,7 @@ class MdstatCopy:
     ) -> None:
         self._file = run_dir / "mdstat"
         self._get_arrays = get_arrays
-        self._mount = None if bind is None else BindMount(run_dir / "mdstat.bound", bind)
+        self._mount = None if bind is None else TemporaryBindMount(run_dir / "mdstat.bound", bind)
         own = None if self._mount is None else self._mount.file
         self._kernel_mdstat = _KernelFile(bind or KERNEL_FILE, own, reads_in_child=has_error_gates)
         self._workers = Workers(urgency=Urgency.BACKGROUND)  # A read of the kernel's file can hang.

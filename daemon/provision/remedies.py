@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 from os.path import realpath
 
 from mdcluster.config.settings import Settings
-from mdcluster.control.remedies import Offer, Offers
+from mdcluster.control.remedies import Offers, RemedyOffer
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.advice import manual_advice
 from mdcluster.daemon.checks.host import known_members, likely_members, with_unsafe_cache
@@ -19,7 +19,7 @@ from mdcluster.members.discovery.device_scan import candidate_paths, scan_device
 
 def offers(settings: Settings, wwids: Collection[str]) -> Offers:
     disks = _disks(settings, wwids)
-    found = (Offer(fix.remedy, disk, f"/{fix.file}") for disk, fix in _fixes(settings, disks))
+    found = (RemedyOffer(fix.remedy, disk, f"/{fix.file}") for disk, fix in _fixes(settings, disks))
     examined = [*disks, *likely_members(settings)]
     lowered = {realpath(disk) for disk in disks if command_timeout_fixes(disk, settings.timing)}
     unchanged = (path for path in examined if realpath(path) not in lowered)

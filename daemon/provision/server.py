@@ -12,7 +12,7 @@ from typing import TextIO
 from tenacity import RetryCallState, Retrying, retry_if_exception_type, stop_after_delay, wait_fixed
 
 from mdcluster.control.json_records import to_json
-from mdcluster.control.provision import GREETING, Op, SetupError
+from mdcluster.control.provision import GREETING, ProvisionOp, SetupError
 from mdcluster.daemon.provision.host import LocalHost
 from mdcluster.errors import MdclusterError
 from mdcluster.version import VERSION
@@ -33,7 +33,9 @@ def serve(host: LocalHost) -> int:
             try:
                 lock = _lock_provisioning(host) if lock is None else lock
                 request = json.loads(line)
-                reply = {"result": to_json(getattr(host, Op(request["op"]))(**request["args"]))}
+                reply = {
+                    "result": to_json(getattr(host, ProvisionOp(request["op"]))(**request["args"]))
+                }
             except (MdclusterError, OSError) as error:
                 reply = {"error": str(error)}
             except (ValueError, KeyError, TypeError) as error:

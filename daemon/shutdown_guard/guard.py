@@ -27,7 +27,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog.device import WatchdogDevice
 from mdcluster.host.access import Host
 from mdcluster.host.blockdev import read_attribute
-from mdcluster.host.processes import Process, Role, processes, stat_fields
+from mdcluster.host.processes import Process, ProcessRole, processes, stat_fields
 from mdcluster.md.kernel.abandon import ForcedIoFailure, gates_of
 from mdcluster.md.kernel.array import METADATA_TYPE
 from mdcluster.md.kernel.linux.sysfs import ArrayDir, external_arrays
@@ -109,7 +109,7 @@ class Guard:
 
     def _bystanders(self, arrays: list[ArrayDir], stalls: Stalls) -> set[str]:
         """Name the stopping units, and the users of working arrays, that are not stuck."""
-        programs = {*processes(self._host, Role.PROGRAM)}
+        programs = {*processes(self._host, ProcessRole.PROGRAM)}
         lost = self._users(programs, stalls.stuck, stalls)
         units = {unit for one in programs for unit in one.units} & self._host.stopping_units()
         units -= {unit for one in lost for unit in one.units}
@@ -124,7 +124,9 @@ class Guard:
 
     def _all_users(self) -> set[Process]:
         arrays = self._running_arrays()
-        return self._users(processes(self._host, Role.PROGRAM), arrays, self._watch.sample(arrays))
+        return self._users(
+            processes(self._host, ProcessRole.PROGRAM), arrays, self._watch.sample(arrays)
+        )
 
     def _signal(self, targets: Iterable[Process], number: signal.Signals) -> None:
         for process in targets:
@@ -144,7 +146,7 @@ class Guard:
     def _cut_off_users(self) -> ForcedIoFailure:
         is_exported = Stack(self._host, self._running_arrays()).is_exported()
         # The daemon goes as late as possible, because it feeds the watchdog.
-        self._signal([*processes(self._host, Role.DAEMON)], signal.SIGKILL)
+        self._signal([*processes(self._host, ProcessRole.DAEMON)], signal.SIGKILL)
         failure = ForcedIoFailure(self._arrays())
         self._signal(self._all_users(), signal.SIGKILL)
         if is_exported:

@@ -7,18 +7,18 @@ from uuid import uuid4
 from mdcluster.control.arrays import ArrayList, ArraySummary
 from mdcluster.control.client import Client
 from mdcluster.control.status import ClusterStatus
-from mdcluster.control.storage_test import StorageTestError, Target
+from mdcluster.control.storage_test import StorageTestError, TargetLun
 from mdcluster.control.verbs import EraseArgs, NoArgs, Scope, StopArgs, Verb
 from mdcluster.core.model.ids import NodeId
 from mdcluster.daemon.storage_test import keys, marked, survey
-from mdcluster.daemon.storage_test.context import Context
+from mdcluster.daemon.storage_test.context import WorkerContext
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.reservations.commands import key_of
 from mdcluster.members.discovery.device_scan import lock_exclusive, scan_device
 from mdcluster.metadata.superblock import BLOCK
 
 
-def clean_up(context: Context) -> None:
+def clean_up(context: WorkerContext) -> None:
     """Undo the test and delete its record, or raise. A repeated call does the rest."""
     record, run, problems = context.load(), context.run, []
     with context.client() as client:
@@ -44,7 +44,7 @@ def _array(client: Client, run: str) -> ArraySummary | None:
     return next((array for array in arrays if array.uuid == run), None)
 
 
-def _find(context: Context, target: Target, mark: bytes) -> str | None:
+def _find(context: WorkerContext, target: TargetLun, mark: bytes) -> str | None:
     """Unlock the LUN and return its path, or None if it is there and has no mark."""
     known = survey.known_as(target, context.members)
     for path in known:

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from mdcluster.control.client import Client
 from mdcluster.control.json_records import from_json, to_json
-from mdcluster.control.storage_test import LUNS_MAX, StorageTestError, Target
+from mdcluster.control.storage_test import LUNS_MAX, StorageTestError, TargetLun
 from mdcluster.host.files import Sync, replace_file
 
 FILE_PREFIX: Final = "storage-test-"
@@ -15,11 +15,11 @@ FILE_PREFIX: Final = "storage-test-"
 class Record(NamedTuple):
     """The origin's list of things to clean up."""
 
-    targets: tuple[Target, ...]
+    targets: tuple[TargetLun, ...]
     has_array: bool = False
 
 
-class Context(NamedTuple):
+class WorkerContext(NamedTuple):
     run: str
     state_dir: str
     socket: str

@@ -21,7 +21,7 @@ class MarkedExport:
         self._socket.connect(unquote(parts.query.removeprefix("socket=")))
         self._receive(wire.GREETING.size)
         flags = nbd.HandshakeFlag.FIXED_NEWSTYLE | nbd.HandshakeFlag.NO_ZEROES
-        option = wire.OPTION.pack(wire.OPTION_MAGIC, nbd.Option.EXPORT_NAME, len(name))
+        option = wire.OPTION.pack(wire.OPTION_MAGIC, nbd.NbdOption.EXPORT_NAME, len(name))
         self._socket.sendall(wire.CLIENT_FLAGS.pack(flags) + option + name)
         self._receive(wire.EXPORT.size)
         if self.read(0) != mark:
@@ -31,14 +31,14 @@ class MarkedExport:
         self._socket.close()
 
     def read(self, block: int) -> bytes:
-        self._request(nbd.Command.READ, 0, block, b"")
+        self._request(nbd.NbdCommand.READ, 0, block, b"")
         return self._receive(BLOCK)
 
     def write(self, block: int, data: bytes) -> None:
-        self._request(nbd.Command.WRITE, nbd.CommandFlag.FUA, block, data)
+        self._request(nbd.NbdCommand.WRITE, nbd.CommandFlag.FUA, block, data)
 
-    def _request(self, command: nbd.Command, flags: int, block: int, data: bytes) -> None:
-        self._socket.sendall(nbd.Request(command, 0, block * BLOCK, BLOCK, flags).pack() + data)
+    def _request(self, command: nbd.NbdCommand, flags: int, block: int, data: bytes) -> None:
+        self._socket.sendall(nbd.NbdRequest(command, 0, block * BLOCK, BLOCK, flags).pack() + data)
         _, number, _ = wire.REPLY.unpack(self._receive(wire.REPLY.size))
         if number:
             raise OSError(number, os.strerror(number))

@@ -9,27 +9,27 @@ from typing import Any
 
 from mdcluster.control.json_records import to_json
 from mdcluster.control.protocol import LINE_MAX_BYTES
-from mdcluster.control.storage_test import Step, StorageTestError
-from mdcluster.daemon.storage_test.context import Context
+from mdcluster.control.storage_test import StorageTestError, StorageTestStep
+from mdcluster.daemon.storage_test.context import WorkerContext
 
 
 class WorkerProcess:
     """A worker, which the first step starts."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: WorkerContext) -> None:
         self._context = context
         self._process: asyncio.subprocess.Process | None = None
         self._lock = asyncio.Lock()
         self._is_ending = False
 
-    async def ask(self, step: Step) -> Any:
+    async def ask(self, step: StorageTestStep) -> Any:
         # The reply to a cancelled step must still be read, or the next step would get it.
         reply = await asyncio.shield(self._exchange(step))
         if "error" in reply:
             raise StorageTestError(reply["error"])
         return reply["result"]
 
-    async def _exchange(self, step: Step) -> Any:
+    async def _exchange(self, step: StorageTestStep) -> Any:
         async with self._lock:
             if self._is_ending:
                 return {"error": "the test has ended"}

@@ -12,10 +12,16 @@ from pathlib import Path
 from typing import Any, Final
 
 from mdcluster.config.settings import Settings
-from mdcluster.control.storage_test import HostInfo, Op, Step, StorageTestError, decode_step
+from mdcluster.control.storage_test import (
+    HostInfo,
+    StorageTestError,
+    StorageTestOp,
+    StorageTestStep,
+    decode_step,
+)
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.view import NodeView
-from mdcluster.daemon.storage_test.context import FILE_PREFIX, Context
+from mdcluster.daemon.storage_test.context import FILE_PREFIX, WorkerContext
 from mdcluster.daemon.storage_test.keys import has_test_key
 from mdcluster.daemon.storage_test.process import WorkerProcess
 from mdcluster.errors import MdclusterError
@@ -37,12 +43,19 @@ HOLD_POLL_S: Final = 3
 HOLD_MISSES_MAX: Final = 10
 RETRY_MAX_S: Final = 300
 STOP_WAIT_S: Final = 2
-_TIMEOUTS_S: Final = {Op.HOLD: 10**7, Op.IS_HELD: HOLD_POLL_S}
-_ORIGIN_OPS: Final = (Op.HOLD, Op.FINISH, Op.INSPECT, Op.MARK, Op.CREATE_ARRAY, Op.CLEAN_UP)
+_TIMEOUTS_S: Final = {StorageTestOp.HOLD: 10**7, StorageTestOp.IS_HELD: HOLD_POLL_S}
+_ORIGIN_OPS: Final = (
+    StorageTestOp.HOLD,
+    StorageTestOp.FINISH,
+    StorageTestOp.INSPECT,
+    StorageTestOp.MARK,
+    StorageTestOp.CREATE_ARRAY,
+    StorageTestOp.CLEAN_UP,
+)
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
-async def send_step(calls: RemoteCalls, node: NodeId, step: Step) -> Any:
+async def send_step(calls: RemoteCalls, node: NodeId, step: StorageTestStep) -> Any:
     argument = step.encode()
     if len(argument) > STR_MAX_BYTES:
         raise StorageTestError("the device's path is too long; use a shorter name")
@@ -101,10 +114,12 @@ class StorageTests:
                     return scan
         return await register(scan)
 
-    def _context(self, run: str) -> Context:
+    def _context(self, run: str) -> WorkerContext:
         settings = self._settings()
         state_dir, members = str(settings.paths.state_dir), tuple(settings.driver.members)
-        return Context(run, state_dir, str(self._socket), members, settings.fence.preempt_abort)
+        return WorkerContext(
+            run, state_dir, str(self._socket), members, settings.fence.preempt_abort
+        )
 
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         self._tasks.add(task := start_job("storage test", work))
@@ -119,19 +134,19 @@ class StorageTests:
             raise StorageTestError(f"only the node that runs the command may {step.op}")
         session = self._sessions.get(step.run)
         match step.op:
-            case Op.BEGIN:
+            case StorageTestOp.BEGIN:
                 return await self._begin(caller, step)
-            case Op.IS_HELD:
+            case StorageTestOp.IS_HELD:
                 return session is not None and session.is_held
-            case Op.END:
+            case StorageTestOp.END:
                 return await self._has_ended(step.run)
-            case Op.UNLINK:
+            case StorageTestOp.UNLINK:
                 return self._context(step.run).remove_links()
-            case Op.FINISH:
+            case StorageTestOp.FINISH:
                 return await self._finish(step.run)
         if session is None or session.origin != caller:
             raise StorageTestError("the test has ended here, or the daemon has restarted")
-        if step.op is not Op.HOLD:
+        if step.op is not StorageTestOp.HOLD:
             return await session.worker.ask(step)
         session.is_held = True
         try:
@@ -141,7 +156,7 @@ class StorageTests:
             if not session.ended.is_set():
                 self._start_clean_up(step.run)
 
-    async def _begin(self, origin: NodeId, step: Step) -> HostInfo:
+    async def _begin(self, origin: NodeId, step: StorageTestStep) -> HostInfo:
         if self._sessions:
             raise StorageTestError("another storage test is running; wait until it has ended")
         session = _Session(origin, WorkerProcess(self._context(step.run)))
@@ -159,7 +174,9 @@ class StorageTests:
                 return
             misses += 1
             with suppress(MdclusterError):
-                if await send_step(self._calls, session.origin, Step(run, Op.IS_HELD)):
+                if await send_step(
+                    self._calls, session.origin, StorageTestStep(run, StorageTestOp.IS_HELD)
+                ):
                     misses = 0
         is_origin = session.origin == self._view().me.node
         await (self._start_clean_up(run) if is_origin else self._end(run))
@@ -200,26 +217,26 @@ class StorageTests:
                 self._problems[run] = str(error)
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 1.5, RETRY_MAX_S)
-        await self._tell_all(Step(run, Op.UNLINK))
+        await self._tell_all(StorageTestStep(run, StorageTestOp.UNLINK))
         del self._clean_ups[run]
         self._problems.pop(run, None)
         log.info("storage test %s has been cleaned up", run)
 
-    async def _tell_all(self, step: Step) -> list[Any]:
+    async def _tell_all(self, step: StorageTestStep) -> list[Any]:
         calls = (send_step(self._calls, node, step) for node in connected_nodes(self._view()))
         return await asyncio.gather(*calls, return_exceptions=True)
 
-    async def _try_clean_up(self, context: Context) -> None:
+    async def _try_clean_up(self, context: WorkerContext) -> None:
         # Right after a restart no peer is connected, so none would end its worker.
         has_writer = self._view().writer is not None
         # The worker of an unreachable node ends by itself, and writes nothing without the mark.
-        if False in await self._tell_all(Step(context.run, Op.END)):
+        if False in await self._tell_all(StorageTestStep(context.run, StorageTestOp.END)):
             raise StorageTestError("a node's I/O hangs; reconnect all cables")
         if context.record_path.exists():
             if not has_writer:
                 raise StorageTestError("the cluster has no writer")
             worker = WorkerProcess(context)
             try:
-                await worker.ask(Step(context.run, Op.CLEAN_UP))
+                await worker.ask(StorageTestStep(context.run, StorageTestOp.CLEAN_UP))
             finally:
                 worker.kill()

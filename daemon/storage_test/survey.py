@@ -11,10 +11,10 @@ from typing import Final, TypeVar
 
 from mdcluster.control.storage_test import (
     AREA_MIB,
-    DiskInfo,
+    LunInfo,
     Provisioning,
     StorageTestError,
-    Target,
+    TargetLun,
 )
 from mdcluster.daemon.storage_test.marked import MAGIC
 from mdcluster.errors import MdclusterError
@@ -110,7 +110,7 @@ def describe_data(seen: DeviceScan) -> str:
     return "md metadata" if is_member else seen.foreign_data
 
 
-def require_blank(path: str) -> Target:
+def require_blank(path: str) -> TargetLun:
     if reservation_keys(path):
         raise StorageTestError(f"{path} is in use: it has reservation keys; name a blank LUN")
     if data := describe_data(seen := scan_device(path)):
@@ -129,7 +129,7 @@ def require_blank(path: str) -> Target:
         )
     if not candidate_paths((), [path]):  # The clean-up would not find it.
         raise StorageTestError(f"{path} is one path of a multipath device; name the map")
-    return Target(stable_name(path), seen.size_bytes, _whole_wwid(path))
+    return TargetLun(stable_name(path), seen.size_bytes, _whole_wwid(path))
 
 
 def lock_unused(path: str) -> ExclusiveLock:
@@ -169,7 +169,7 @@ def _can_write(pid: str, path: str) -> bool:
     return False
 
 
-def known_as(target: Target, patterns: Iterable[str]) -> list[str]:
+def known_as(target: TargetLun, patterns: Iterable[str]) -> list[str]:
     """Return the devices on the target that can be told without a mark."""
     if target.wwid:
         paths = candidate_paths(patterns, [target.path])
@@ -177,7 +177,9 @@ def known_as(target: Target, patterns: Iterable[str]) -> list[str]:
     return [target.path] if os.path.isfile(target.path) else []
 
 
-def shows_mark(target: Target, patterns: Iterable[str], mark: bytes) -> dict[str, bool | Exception]:
+def shows_mark(
+    target: TargetLun, patterns: Iterable[str], mark: bytes
+) -> dict[str, bool | Exception]:
     """Read every device that could be the target. Another WWID means a replica or a snapshot."""
 
     def read(path: str) -> bool:
@@ -189,7 +191,7 @@ def shows_mark(target: Target, patterns: Iterable[str], mark: bytes) -> dict[str
     return on_each((x for x in alike if len({blockdev.wwid(x), target.wwid} - {""}) < 2), read)
 
 
-def find_marked(target: Target, patterns: Iterable[str], mark: bytes) -> str | None:
+def find_marked(target: TargetLun, patterns: Iterable[str], mark: bytes) -> str | None:
     found = [path for path, shows in shows_mark(target, patterns, mark).items() if shows is True]
     if len(found) > 1:
         advice = blockdev.duplicate_device_advice(*found[:2])
@@ -211,7 +213,7 @@ def _provisioning(path: str) -> Provisioning:
     return Provisioning.THIN if found.mapped is None else Provisioning.THIN_WITH_MAP
 
 
-def describe(path: str) -> DiskInfo:
+def describe(path: str) -> LunInfo:
     device, disks, reservable = blockdev.sysfs_dir(path), _disks_below(path), False
 
     def attribute(*names: str) -> str:
@@ -222,7 +224,7 @@ def describe(path: str) -> DiskInfo:
         with suppress(ReservationError):
             Lun(path).check_support()
             reservable = True
-    return DiskInfo(
+    return LunInfo(
         path,
         attribute("device/vendor"),
         attribute("device/model"),

@@ -18,10 +18,16 @@ from typing import Final
 from mdcluster.control import storage_test as steps
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.json_records import from_json, to_json
-from mdcluster.control.storage_test import PathResult, PathState, Step, StorageTestError, Target
+from mdcluster.control.storage_test import (
+    PathResult,
+    PathState,
+    StorageTestError,
+    StorageTestStep,
+    TargetLun,
+)
 from mdcluster.control.verbs import ArrayArgs, CreateArgs, Verb
 from mdcluster.daemon.storage_test import cleanup, keys, load, marked, survey
-from mdcluster.daemon.storage_test.context import Context, Record
+from mdcluster.daemon.storage_test.context import Record, WorkerContext
 from mdcluster.daemon.storage_test.marked import ARRAY_BLOCKS, SLOT_BLOCKS, MarkedDisk
 from mdcluster.daemon.storage_test.nbd import MarkedExport
 from mdcluster.errors import MdclusterError
@@ -38,7 +44,7 @@ SAMPLING_MAX_S: Final = 2
 @dataclass
 class _HeldLun:
     path: str
-    target: Target
+    target: TargetLun
     mark: bytes
     lock: ExclusiveLock
     working_paths: dict[str, MarkedDisk] = field(default_factory=dict)
@@ -54,9 +60,9 @@ class _HeldLun:
 
 
 class Worker:
-    """Each public method is an `Op`."""
+    """Each public method is a `StorageTestOp`."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: WorkerContext) -> None:
         self._context, self._run = context, context.run
         self._keys = keys.keys_of(context.run)
         self._slot, self._slots = 0, 1
@@ -64,7 +70,7 @@ class Worker:
         self._luns: dict[int, _HeldLun] = {}
         self._load: load.Load | None = None
 
-    def _held(self, step: Step) -> _HeldLun:
+    def _held(self, step: StorageTestStep) -> _HeldLun:
         if step.lun not in self._luns:
             raise StorageTestError("this node has not found the LUN")
         return self._luns[step.lun]
@@ -75,12 +81,12 @@ class Worker:
     def _own_block(self, version: object) -> tuple[int, bytes]:
         return SLOT_BLOCKS[self._slot], self._stamp(self._slot, version)
 
-    def begin(self, step: Step) -> None:
+    def begin(self, step: StorageTestStep) -> None:
         self._slot, self._slots = step.slot, step.total
 
     # --- finding the LUNs --------------------------------------------------------------------
 
-    def inspect(self, step: Step) -> Target:
+    def inspect(self, step: StorageTestStep) -> TargetLun:
         path = step.target.path
         identity = identity_of(path)
         for other in self._inspected:
@@ -92,11 +98,11 @@ class Worker:
         self._inspected.append(_HeldLun(path, target, mark, lock))
         return target
 
-    def check_unused(self, step: Step) -> None:
+    def check_unused(self, step: StorageTestStep) -> None:
         for path in survey.known_as(step.target, self._context.members):
             survey.lock_unused(path).release()
 
-    def mark(self, _step: Step) -> None:
+    def mark(self, _step: StorageTestStep) -> None:
         self._context.store(Record(tuple(lun.target for lun in self._inspected)))
         for number, lun in enumerate(self._inspected):
             with closing(MarkedDisk(lun.path, marked.ZEROES)) as disk:
@@ -105,7 +111,7 @@ class Worker:
                 disk.set_mark(lun.mark)
             self._luns[number] = lun
 
-    def find(self, step: Step) -> steps.DiskInfo | None:
+    def find(self, step: StorageTestStep) -> steps.LunInfo | None:
         if step.lun not in self._luns:
             mark = marked.lun_mark(self._run, step.lun)
             if (path := survey.find_marked(step.target, self._context.members, mark)) is None:
@@ -115,7 +121,7 @@ class Worker:
 
     # --- reads and writes --------------------------------------------------------------------
 
-    def check_paths(self, step: Step) -> steps.PathResults:
+    def check_paths(self, step: StorageTestStep) -> steps.PathResults:
         lun, results = self._held(step), []
 
         def try_path(path: str) -> MarkedDisk:
@@ -134,10 +140,10 @@ class Worker:
         results += (PathResult(path, PathState.UNTESTED, "standby") for path in standby)
         return steps.PathResults((*results, *_nvme_controllers(lun.path)))
 
-    def write(self, step: Step) -> None:
+    def write(self, step: StorageTestStep) -> None:
         self._held(step).disk.write(*self._own_block(step.version), fua=False)
 
-    def stale_slots(self, step: Step) -> list[int]:
+    def stale_slots(self, step: StorageTestStep) -> list[int]:
         """Return the slots whose block lacks `step.version` on any path."""
         lun, stale = self._held(step), set()
         for disk in (lun.disk, *lun.working_paths.values()):
@@ -147,7 +153,7 @@ class Worker:
                     stale.add(slot)
         return sorted(stale)
 
-    def flush(self, step: Step) -> None:
+    def flush(self, step: StorageTestStep) -> None:
         for disk in self._held(step).working_paths.values():
             for fua in (False, True):
                 block, data = self._own_block(f"{disk.path} {fua}")
@@ -156,7 +162,7 @@ class Worker:
                 if disk.read(block) != data:
                     raise StorageTestError(f"{disk.path} has lost a flushed write")
 
-    def measure(self, step: Step) -> steps.Latency:
+    def measure(self, step: StorageTestStep) -> steps.Latency:
         disk, end_s = self._held(step).disk, time.monotonic() + SAMPLING_MAX_S
         reads_s, writes_s = [], []
         for number in range(SAMPLES_MAX):
@@ -172,7 +178,7 @@ class Worker:
 
     # --- reservations ------------------------------------------------------------------------
 
-    def register(self, step: Step) -> None:
+    def register(self, step: StorageTestStep) -> None:
         lun = self._held(step)
         if not (lun.target.wwid and lun.working_paths):
             raise StorageTestError(f"{lun.path} is not a whole LUN with a working path")
@@ -180,11 +186,11 @@ class Worker:
             disk.check_mark()
             keys.register(path, self._keys[self._slot])
 
-    def reserve(self, step: Step) -> None:
+    def reserve(self, step: StorageTestStep) -> None:
         if not self._held(step).first_path.reserve(self._keys[self._slot]):
             raise StorageTestError("the LUN refuses the reservation")
 
-    def preempt(self, step: Step) -> bool:
+    def preempt(self, step: StorageTestStep) -> bool:
         """Preempt as a fence does, and return whether it would then wait for writes in flight."""
         path, abort = self._held(step).first_path, self._context.preempt_abort
         abort = path.can_abort if abort is None else abort
@@ -199,17 +205,17 @@ class Worker:
             raise StorageTestError("the LUN refuses to preempt the other node's key")
         return not abort
 
-    def write_on_paths(self, step: Step) -> steps.PathResults:
+    def write_on_paths(self, step: StorageTestStep) -> steps.PathResults:
         disks, block = self._held(step).working_paths, self._own_block(step.version)
         results = survey.on_each(disks, lambda path: disks[path].write_despite_reservation(*block))
         return steps.PathResults(tuple(_path_result(*one) for one in results.items()))
 
-    def clear(self, step: Step) -> None:
+    def clear(self, step: StorageTestStep) -> None:
         keys.clear(self._held(step).path, self._run)
 
     # --- the scratch array -------------------------------------------------------------------
 
-    def hand_over(self, step: Step) -> None:
+    def hand_over(self, step: StorageTestStep) -> None:
         """Unlock a LUN for md. The writer opens it by its world wide name, or else by the link."""
         lun = self._held(step)
         lun.disk.check_mark()
@@ -222,7 +228,7 @@ class Worker:
             lun.working_paths.popitem()[1].close()
         lun.lock.release()
 
-    def create_array(self, _step: Step) -> None:
+    def create_array(self, _step: StorageTestStep) -> None:
         self._context.store(self._context.load()._replace(has_array=True))
         for lun in self._luns.values():
             lun.disk.write(ARRAY_BLOCKS.start, marked.stamp(self._run, "array"))
@@ -240,7 +246,7 @@ class Worker:
         with self._context.client() as client:
             client.call(Verb.CREATE, args)
 
-    def start_load(self, step: Step) -> None:
+    def start_load(self, step: StorageTestStep) -> None:
         with self._context.client() as client:
             detail = client.query(Verb.DETAIL, ArrayArgs(self._run), ArrayDetail)
         kind = MarkedExport if detail.nbd_uri else marked.MarkedArray
@@ -248,10 +254,10 @@ class Worker:
         self._load = load.Load(array, self._run, load.blocks_of(self._slot, self._slots))
         threading.Thread(target=self._load.run, args=(step.duration_s,), daemon=True).start()
 
-    def poll_load(self, _step: Step) -> steps.LoadStatus:
+    def poll_load(self, _step: StorageTestStep) -> steps.LoadStatus:
         return self._load.status() if self._load else steps.LoadStatus()
 
-    def count_lost(self, step: Step) -> int:
+    def count_lost(self, step: StorageTestStep) -> int:
         """Count a node's kept blocks that a LUN lacks. The LUN may have a new name by now."""
         lun = self._held(step)
         if (path := survey.find_marked(lun.target, self._context.members, lun.mark)) is None:
@@ -261,7 +267,7 @@ class Worker:
         blocks = load.blocks_of(step.slot, self._slots)[: step.total]
         return sum(not data.startswith(load.kept_stamp(self._run, x), x * BLOCK) for x in blocks)
 
-    def clean_up(self, _step: Step) -> None:
+    def clean_up(self, _step: StorageTestStep) -> None:
         cleanup.clean_up(self._context)
 
 
@@ -285,7 +291,7 @@ def _nvme_controllers(path: str) -> list[PathResult]:
 
 
 def main() -> None:
-    worker = Worker(from_json(Context, json.loads(sys.argv[1]), "context"))
+    worker = Worker(from_json(WorkerContext, json.loads(sys.argv[1]), "context"))
     for line in sys.stdin:
         step = steps.decode_step(line)
         try:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from mdcluster.config.short_timings import has_short_timings
-from mdcluster.control.remedies import Remedy
+from mdcluster.control.remedies import HostRemedy
 from mdcluster.core.timing import Timing
 from mdcluster.daemon.tuning.fix import Fix, on_new_disk, udev_fix, udev_pattern
 from mdcluster.host import blockdev
@@ -42,6 +42,6 @@ def _path_fixes(member: str, limit_ms: int) -> Iterator[Fix | None]:
             continue
         if timeout_ms and (wwid := udev_pattern(disk, "device/wwid")):
             rule = f'{on_new_disk(wwid)}, ATTR{{{_ATTRIBUTE}}}="{limit_ms}"\n'
-            yield udev_fix(Remedy.COMMAND_TIMEOUT, wwid, rule, disk / _ATTRIBUTE, str(limit_ms))
+            yield udev_fix(HostRemedy.COMMAND_TIMEOUT, wwid, rule, disk / _ATTRIBUTE, str(limit_ms))
         else:
             yield None

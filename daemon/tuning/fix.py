@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.control.remedies import Remedy
+from mdcluster.control.remedies import HostRemedy
 from mdcluster.host.blockdev import read_attribute
 
 RELOAD_UDEV: Final = ("udevadm", "control", "--reload")
@@ -13,7 +13,7 @@ RELOAD_UDEV: Final = ("udevadm", "control", "--reload")
 class Fix(NamedTuple):
     """A file that makes a setting at each boot, and the means to make the setting now."""
 
-    remedy: Remedy
+    remedy: HostRemedy
     file: str  # relative to the root directory
     text: str
     reload: tuple[str, ...] = ()  # the command that loads the file
@@ -37,11 +37,11 @@ class Deletion(NamedTuple):
     fixes: tuple[Fix, ...]  # empty if the box has no name by which a rule could find it
 
 
-def file_stem(remedy: Remedy, subject: str) -> str:
+def file_stem(remedy: HostRemedy, subject: str) -> str:
     return f"mdcluster-{remedy}-{re.sub(r'[^A-Za-z0-9.-]+', '_', subject)[-180:]}"
 
 
-def udev_fix(remedy: Remedy, subject: str, rules: str, attribute: Path, value: str) -> Fix:
+def udev_fix(remedy: HostRemedy, subject: str, rules: str, attribute: Path, value: str) -> Fix:
     file = f"etc/udev/rules.d/90-{file_stem(remedy, subject)}.rules"
     return Fix(remedy, file, rules, RELOAD_UDEV, attribute, value)
 

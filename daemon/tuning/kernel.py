@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from mdcluster.control.remedies import Remedy
+from mdcluster.control.remedies import HostRemedy
 from mdcluster.daemon.tuning.fix import Fix, on_new_disk, udev_fix, udev_pattern, udev_write
 from mdcluster.host.blockdev import read_attribute
 
@@ -27,7 +27,7 @@ def cache_fixes(disk: Path) -> Iterator[Fix]:
                 'ACTION=="change", SUBSYSTEM=="scsi", ENV{SDEV_UA}=="POWER_ON_RESET_OCCURRED", '
                 f'ATTR{{wwid}}=="{wwid}", {udev_write(_ATTRIBUTE, mode)}\n'
             )
-            yield udev_fix(Remedy.CACHE, wwid, rules, attribute, mode)
+            yield udev_fix(HostRemedy.CACHE, wwid, rules, attribute, mode)
 
 
 def gate_fixes(root: Path) -> Iterator[Fix]:
@@ -36,7 +36,7 @@ def gate_fixes(root: Path) -> Iterator[Fix]:
         # Unlike modprobe.d, a rule also overrides the kernel's command line and the initramfs.
         event = f'ACTION=="add", SUBSYSTEM=="module", KERNEL=="{module.name}"'
         rule = f'{event}, ATTR{{{_TIMEOUT}}}="0"\n'
-        yield udev_fix(Remedy.GATE_TIMEOUT, module.name, rule, module / _TIMEOUT, "0")
+        yield udev_fix(HostRemedy.GATE_TIMEOUT, module.name, rule, module / _TIMEOUT, "0")
     if read_attribute(root, _PANIC) not in ("", "0"):
         file, text = "etc/sysctl.d/zz-mdcluster.conf", "kernel.panic_on_warn = 0\n"
-        yield Fix(Remedy.PANIC, file, text, attribute=root / _PANIC, value="0")
+        yield Fix(HostRemedy.PANIC, file, text, attribute=root / _PANIC, value="0")

@@ -10,7 +10,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final
 
-from mdcluster.control.remedies import MULTIPATH_TIMEOUT_S, Remedy
+from mdcluster.control.remedies import MULTIPATH_TIMEOUT_S, HostRemedy
 from mdcluster.daemon import host_changes
 from mdcluster.daemon.tuning.fix import Fix, Stall, file_stem
 from mdcluster.host.blockdev import disks_below, read_attribute
@@ -22,7 +22,7 @@ _RELOAD = ("multipathd", "reconfigure")
 _UUID_PREFIX = "mpath-"
 
 PATH_TIMEOUT_FIX: Final = Fix(
-    Remedy.PATH_TIMEOUT,
+    HostRemedy.PATH_TIMEOUT,
     f"{_FOLDER}/zz-mdcluster-path-timeout.conf",
     f"overrides {{\n    fast_io_fail_tmo {MULTIPATH_TIMEOUT_S}\n}}\n",
     _RELOAD,
@@ -43,8 +43,8 @@ class MultipathConfig:
         wwid = read_attribute(device, "dm/uuid").removeprefix(_UUID_PREFIX)
         quoted = wwid.replace('"', '""')
         entry = f'    multipath {{\n        wwid "{quoted}"\n        no_path_retry fail\n    }}\n'
-        file = f"{_FOLDER}/zz-{file_stem(Remedy.QUEUEING, wwid)}.conf"
-        fix = Fix(Remedy.QUEUEING, file, f"multipaths {{\n{entry}}}\n", _RELOAD)
+        file = f"{_FOLDER}/zz-{file_stem(HostRemedy.QUEUEING, wwid)}.conf"
+        fix = Fix(HostRemedy.QUEUEING, file, f"multipaths {{\n{entry}}}\n", _RELOAD)
         wait_s = _queueing_s(self._options(wwid, disks_below(device)[0]))
         return Stall("multipath's no_path_retry", wait_s, fix)
 

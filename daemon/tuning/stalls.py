@@ -5,7 +5,7 @@ import math
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from mdcluster.control.remedies import TRANSPORT_TIMEOUT_S, Remedy
+from mdcluster.control.remedies import TRANSPORT_TIMEOUT_S, HostRemedy
 from mdcluster.daemon.tuning.fix import (
     Deletion,
     Fix,
@@ -48,7 +48,7 @@ def _scsi_stalls(disk: Path) -> Iterator[Stall]:
         glob = f"device/../../{folder}/*/{name}"
         for attribute in disk.glob(glob):
             rule = f"{on_new_disk(wwid)}, {udev_write(glob, _VALUE)}\n"
-            fix = udev_fix(Remedy.TRANSPORT, f"{folder}-{wwid}", rule, attribute, _VALUE)
+            fix = udev_fix(HostRemedy.TRANSPORT, f"{folder}-{wwid}", rule, attribute, _VALUE)
             wait_s = _shortest_s(attribute.parent, name, "dev_loss_tmo")
             yield Stall(f"{transport}'s {name}", wait_s, fix if wwid else None)
 
@@ -77,7 +77,9 @@ def _nvme_controllers(disk: Path) -> list[Path]:
 def _fail_fast_fix(controller: Path) -> Fix | None:
     nqn = udev_pattern(controller, "subsysnqn")
     rule = f'{_on_connect(nqn)}, ATTR{{{_FAIL_FAST}}}="{_VALUE}"\n'
-    return udev_fix(Remedy.TRANSPORT, nqn, rule, controller / _FAIL_FAST, _VALUE) if nqn else None
+    return (
+        udev_fix(HostRemedy.TRANSPORT, nqn, rule, controller / _FAIL_FAST, _VALUE) if nqn else None
+    )
 
 
 def _reconnect_fixes(controller: Path) -> Iterator[Fix]:
@@ -91,7 +93,7 @@ def _reconnect_fixes(controller: Path) -> Iterator[Fix]:
         f'{_on_connect(nqn)}, ATTR{{{_FAIL_FAST}}}=="off", ATTR{{{_FAIL_FAST}}}="{_VALUE}"\n'
         f'{_on_connect(nqn)}, ATTR{{{_LOSS}}}="-1"\n'
     )
-    fix = udev_fix(Remedy.TRANSPORT, f"{nqn}-reconnect", rules, controller / _LOSS, "-1")
+    fix = udev_fix(HostRemedy.TRANSPORT, f"{nqn}-reconnect", rules, controller / _LOSS, "-1")
     yield fix._replace(shown_as="off")
 
 

@@ -16,7 +16,7 @@ class SetupError(MdclusterError):
     """A host cannot be set up as requested."""
 
 
-class Op(StrEnum):
+class ProvisionOp(StrEnum):
     """The operations that `mdcadm --setup` can request. Each names a method of `LocalHost`."""
 
     SURVEY = "survey"

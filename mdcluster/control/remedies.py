@@ -7,7 +7,7 @@ TRANSPORT_TIMEOUT_S: Final = 15
 MULTIPATH_TIMEOUT_S: Final = 5  # multipathd's own default
 
 
-class Remedy(StrEnum):
+class HostRemedy(StrEnum):
     """A kind of change to a host. The administrator consents to each kind separately."""
 
     CACHE = "cache"
@@ -19,8 +19,8 @@ class Remedy(StrEnum):
     COMMAND_TIMEOUT = "command-timeout"
 
 
-class Offer(NamedTuple):
-    remedy: Remedy
+class RemedyOffer(NamedTuple):
+    remedy: HostRemedy
     member: str  # '' for a setting of the whole host
     file: str  # the file that makes the change last; it also identifies the offer
 
@@ -28,7 +28,7 @@ class Offer(NamedTuple):
 class Offers(NamedTuple):
     """One host's offers."""
 
-    offers: tuple[Offer, ...]
+    offers: tuple[RemedyOffer, ...]
     wwids: tuple[str, ...]  # of the disks that were examined
     command_timeout_ms: int  # the longest of those disks, once the offers are accepted
     advice: tuple[str, ...]  # risks that only the administrator can cure

@@ -17,7 +17,7 @@ class StorageTestError(MdclusterError):
     """A step of the storage test was refused, or has failed."""
 
 
-class Op(StrEnum):
+class StorageTestOp(StrEnum):
     """The daemon answers the first six itself. The others name methods of its `Worker`."""
 
     BEGIN = "begin"
@@ -48,7 +48,7 @@ class Op(StrEnum):
     CLEAN_UP = "clean_up"
 
 
-class Target(NamedTuple):
+class TargetLun(NamedTuple):
     """A LUN, as seen by the origin, which is the node on which the command runs."""
 
     path: str = ""
@@ -56,23 +56,23 @@ class Target(NamedTuple):
     wwid: str = ""  # empty unless the device is a whole SCSI or NVMe disk
 
 
-class Step(NamedTuple):
+class StorageTestStep(NamedTuple):
     run: str  # the UUID of the test, and of its scratch array
-    op: Op
+    op: StorageTestOp
     lun: int = 0  # the LUN's position on the command line
     slot: int = 0  # a node's position among the voters
     total: int = 0  # the number of slots; for `COUNT_LOST`, of blocks
     version: int = 0
     duration_s: int = 0
-    target: Target = Target()
+    target: TargetLun = TargetLun()
 
     def encode(self) -> str:
         return json.dumps(to_json(self, omit_defaults=True))
 
 
-def decode_step(text: str) -> Step:
+def decode_step(text: str) -> StorageTestStep:
     try:
-        return from_json(Step, json.loads(text), "step")
+        return from_json(StorageTestStep, json.loads(text), "step")
     except (ValueError, RecursionError):
         raise StorageTestError("step: expected JSON") from None
 
@@ -91,7 +91,7 @@ class Provisioning(StrEnum):
     WRONG_MAP = "wrong-map"
 
 
-class DiskInfo(NamedTuple):
+class LunInfo(NamedTuple):
     path: str
     vendor: str
     model: str

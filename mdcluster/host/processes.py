@@ -18,7 +18,7 @@ ESSENTIAL_UNITS: Final = frozenset(
 _PF_KTHREAD: Final = 0x00200000
 
 
-class Role(Enum):
+class ProcessRole(Enum):
     KERNEL = auto()
     ESSENTIAL = auto()
     DAEMON = auto()  # mdclusterd and its children
@@ -61,25 +61,25 @@ def uninterruptible_tasks(process: Path) -> Iterator[Path]:
     return (task for task in entries(process / "task") if stat_fields(task)[:1] == ["D"])
 
 
-def processes(host: Host, role: Role) -> Iterator[Process]:
+def processes(host: Host, role: ProcessRole) -> Iterator[Process]:
     own = (host.proc / "self").readlink().name
     for path in entries(host.proc):
         fields = stat_fields(path)
         if not fields or path.name in ("1", own):
             continue
-        if bool(int(fields[6]) & _PF_KTHREAD) is not (role is Role.KERNEL):
+        if bool(int(fields[6]) & _PF_KTHREAD) is not (role is ProcessRole.KERNEL):
             continue
         name = read_attribute(path, "comm")
         units = frozenset(read_attribute(path, "cgroup").replace("\n", "/").split("/"))
-        if role is Role.KERNEL or role is _user_space_role(host, path, name, units):
+        if role is ProcessRole.KERNEL or role is _user_space_role(host, path, name, units):
             yield Process(path, name, units)
 
 
-def _user_space_role(host: Host, path: Path, name: str, units: frozenset[str]) -> Role:
+def _user_space_role(host: Host, path: Path, name: str, units: frozenset[str]) -> ProcessRole:
     command = host.try_read(path / "cmdline", Path.read_bytes) or b""
     # By systemd's convention, "@" marks root's daemons that the root file system needs.
     is_marked = command.startswith(b"@") and "\nUid:\t0\t" in read_attribute(path, "status")
     if is_marked or units & ESSENTIAL_UNITS or "mdcluster-shutdown.service" in units:
-        return Role.ESSENTIAL
+        return ProcessRole.ESSENTIAL
     is_daemon = name == "mdclusterd" or b"\0mdcluster.daemon.main\0" in command
-    return Role.DAEMON if is_daemon or "mdclusterd.service" in units else Role.PROGRAM
+    return ProcessRole.DAEMON if is_daemon or "mdclusterd.service" in units else ProcessRole.PROGRAM

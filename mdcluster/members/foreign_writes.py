@@ -13,7 +13,7 @@ from uuid import UUID
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.ids import CommitVersion
-from mdcluster.core.rules.copies.records import Finding
+from mdcluster.core.rules.copies.records import DiskFinding
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
@@ -77,14 +77,14 @@ def find_foreign_write(
 
 def judge_metadata(
     path: str, expected: ExpectedMetadata, metadata: tuple[bytes, list[bytes]] | None = None
-) -> ForeignWrite | Literal[Finding.INTACT] | None:
+) -> ForeignWrite | Literal[DiskFinding.INTACT] | None:
     """Return the verdict that `find_foreign_write` describes, for callers that act on its kind."""
     try:
         raw, headers = metadata or read_superblock_and_headers(path)
     except MetadataError:
         return None
     if _metadata_is_intact(raw, headers, path, expected):
-        return Finding.INTACT
+        return DiskFinding.INTACT
     # Read again, because the first read may have raced with a write by the cluster.
     seen = scan_device(path, probe=False)
     if seen.problem or seen.is_claimed or expected.identity not in (None, seen.identity):
@@ -95,7 +95,7 @@ def judge_metadata(
     elif what := _describe_old_copy(seen, expected):
         kind = ForeignWriteKind.OLD_COPY
     else:
-        return Finding.INTACT
+        return DiskFinding.INTACT
     return ForeignWrite(kind, f"{path} was overwritten outside the cluster: {what}")
 
 

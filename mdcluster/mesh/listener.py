@@ -4,11 +4,11 @@ A ROUTER labels messages by routing ID, while its socket monitor labels connecti
 descriptor. `ZMQ_SRCFD` of a connection's first message links the two. A routing ID serves only to
 address replies; a node's identity comes from its HELLO frame.
 
-The monitor reports a connection before any of its messages can be read. So `Listener` drains all
+The monitor reports a connection before any of its messages can be read. So the listener drains all
 events after a first message, and then finds the right connection even if its descriptor was reused.
 
 A ROUTER cannot change its key, or stop accepting without closing its connections. For a new key, a
-second `Listener` therefore shares the port, and the old one closes after its last connection.
+second `MeshListener` therefore shares the port, and the old one closes after its last connection.
 Meanwhile the kernel gives new connections to either socket, and a peer that fails tries again.
 """
 
@@ -45,7 +45,7 @@ class IncomingConnection:
 
     dialled = False
 
-    def __init__(self, listener: "Listener", fd: int) -> None:
+    def __init__(self, listener: "MeshListener", fd: int) -> None:
         self.fd = fd
         self.ends: tuple[Endpoint, Endpoint] = endpoints_of(fd)
         self.stage = HandshakeStage.NEW
@@ -82,7 +82,7 @@ class IncomingConnection:
         hang_up(self.fd, self.ends)
 
 
-class Listener:
+class MeshListener:
     """The listening socket for one of this node's addresses, which need not be configured yet.
     A failure to bind raises `zmq.ZMQError`."""
 

@@ -25,7 +25,7 @@ from mdcluster.mesh import rtt
 from mdcluster.mesh.dial import keep_dialling
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.hello import Greeting, Hello
-from mdcluster.mesh.listener import Listener
+from mdcluster.mesh.listener import MeshListener
 from mdcluster.mesh.options import UNANSWERED_PINGS_MAX, MeshLimits
 from mdcluster.mesh.refusals import MeshRefusal, RefusalLog, RefusalReason
 from mdcluster.mesh.resolve import listen_address, resolve
@@ -93,8 +93,8 @@ class Mesh:
         self._on_message, self._on_up, self._on_down = on_message, on_up, on_down
         self._log = log or logging.getLogger("mdcluster.mesh")
         self._refusals = RefusalLog(self._log)
-        self._listeners: list[Listener] = []
-        self._old_listeners: list[Listener] = []
+        self._listeners: list[MeshListener] = []
+        self._old_listeners: list[MeshListener] = []
         self._zap: ZapHandler | None = None
         self._dial_tasks: dict[str, list[asyncio.Task[None]]] = {}
         self._running_tasks: set[asyncio.Task[None]] = set()
@@ -120,11 +120,11 @@ class Mesh:
         self._spawn(self._keep_pinging, "pings")
         self._spawn(self._close_silent_links, "silence check")
 
-    async def _bind_listener(self, index: int, host: str, port: int) -> Listener:
+    async def _bind_listener(self, index: int, host: str, port: int) -> MeshListener:
         try:
             peers = [address[0] for spec in self._configured_peers for address in spec.addresses]
             numeric = await listen_address(host, peers)
-            return Listener(self, index, numeric, port, self.roster.key)
+            return MeshListener(self, index, numeric, port, self.roster.key)
         except zmq.ZMQError as bad:
             in_use = bad.errno == errno.EADDRINUSE
             hint = "; is another mdclusterd running here?" if in_use else ""
@@ -182,10 +182,10 @@ class Mesh:
         Encryption cannot be turned off again. If `MeshError` is raised, nothing has changed.
         """
         if key != self.roster.key and not self._stopped:
-            listeners: list[Listener] = []
+            listeners: list[MeshListener] = []
             try:
                 for index, (host, port) in enumerate(self.addresses):
-                    listeners.append(Listener(self, index, host, port, key, share=True))
+                    listeners.append(MeshListener(self, index, host, port, key, share=True))
             except zmq.ZMQError as bad:
                 for listener in listeners:
                     listener.close()

@@ -57,7 +57,7 @@ DEVICE_KEYWORDS = (*FAULTY_KEYWORDS, DETACHED, MISSING, *RAID10_SETS)
 
 
 @dataclass(frozen=True, slots=True)
-class MemberPaths:
+class LocalPaths:
     """Members' paths on this node: `known` has the last seen paths, `present` the current ones."""
 
     known: Mapping[DeviceId, str]
@@ -361,7 +361,7 @@ def _was_added(args: GrowArgs, state: ArrayState, seen: DeviceScan | None) -> bo
 
 
 def re_add(
-    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
+    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: LocalPaths
 ) -> Changes:
     """Build the changes that re-add former members. The keywords `failed` and `faulty` select all
     faulty members found on this node, and `missing` also selects the removed members."""
@@ -389,7 +389,7 @@ def re_add(
 
 
 def replace_member(
-    args: verbs.ReplaceArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
+    args: verbs.ReplaceArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: LocalPaths
 ) -> ChangeRequest:
     """Build the change that replaces a member with a spare. The member stays in use meanwhile."""
     state = find_array(arrays, args.array)
@@ -403,7 +403,7 @@ def replace_member(
 
 
 def fail(
-    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
+    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: LocalPaths
 ) -> Changes:
     """Build the changes that fail a member, all `detached` members, or a raid10 set (`set-A`)."""
     state = find_array(arrays, args.array)
@@ -418,7 +418,7 @@ def fail(
 
 
 def remove(
-    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
+    args: MemberArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: LocalPaths
 ) -> Changes:
     """Build the changes that remove a member, all `faulty` ones, or the `detached` faulty ones."""
     state = find_array(arrays, args.array)
@@ -436,7 +436,7 @@ def remove(
 
 
 def erase(
-    args: verbs.EraseArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: MemberPaths
+    args: verbs.EraseArgs, arrays: Sequence[ArrayState], scans: DeviceScans, paths: LocalPaths
 ) -> Changes:
     """Build the changes for `--zero-superblock`. Raise RequestError if the device is in use.
 

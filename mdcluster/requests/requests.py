@@ -27,7 +27,7 @@ from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules import data_loss
 from mdcluster.core.rules.copies import survivors
 from mdcluster.core.rules.copies.fitting import block_size_refusal
-from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.core.rules.copies.twins import Clone
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.view import NodeView
@@ -359,7 +359,7 @@ class RequestBuilder:
 
     async def _erase(self, _verb: Verb, args: verbs.EraseArgs) -> Changes:
         scans = await self._devices.look(build.devices_named(args))
-        requests = build.erase(args, self._array_states(), scans, build.MemberPaths({}, {}))
+        requests = build.erase(args, self._array_states(), scans, build.LocalPaths({}, {}))
         seen, view = scans[args.device], self._view()
         path = seen.stable_path or seen.path
         is_block_device = seen.identity is not None and seen.identity[0] == 0
@@ -436,7 +436,7 @@ class RequestBuilder:
         arrays = self._array_states() if arrays is None else arrays
         scans = await self._devices.look(build.devices_named(args))
         if isinstance(args, ReplaceArgs):
-            paths = build.MemberPaths(self._known_paths, {})
+            paths = build.LocalPaths(self._known_paths, {})
             return (build.replace_member(args, arrays, scans, paths),)
         if verb in (Verb.ADD, Verb.ATTACH):
             request = (build.add if verb is Verb.ADD else build.add_or_re_add)(args, arrays, scans)
@@ -447,7 +447,7 @@ class RequestBuilder:
         if verb not in kinds:
             raise RequestError(f"{verb} does not apply to a member")
         present = await self._devices.present() if args.device in build.DEVICE_KEYWORDS else {}
-        requests = kinds[verb](args, arrays, scans, build.MemberPaths(self._known_paths, present))
+        requests = kinds[verb](args, arrays, scans, build.LocalPaths(self._known_paths, present))
         await self._refuse_forked_members(requests)
         await self._keep_last_intact_copy(find_array(arrays, args.array), requests, scans)
         return requests
@@ -470,7 +470,7 @@ class RequestBuilder:
             for seen in (await self._devices.with_history(scans)).values()
             if not (seen.is_old_copy or seen.lost_header or seen.plain_md_problem)
         }
-        damage = dict.fromkeys(in_sync - intact, Evidence(Finding.OVERWRITTEN, 0))
+        damage = dict.fromkeys(in_sync - intact, Evidence(DiskFinding.OVERWRITTEN, 0))
         for device in sorted(leaving):
             if refusal := survivors.failure_refusal(Copies(state, damage), device):
                 raise RequestError(refusal)

@@ -9,7 +9,7 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.md.plan import BeforeRunHook
 
 
-class Core(Protocol):
+class StateMachine(Protocol):
     """The state machine that makes all decisions, implemented by `mdcluster.core.node.Node`."""
 
     def start(self) -> list[Effect]: ...

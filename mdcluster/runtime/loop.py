@@ -29,7 +29,7 @@ from mdcluster.fence.watchdog.device import NoWatchdog
 from mdcluster.runtime import observe
 from mdcluster.runtime.effect_queue import EffectQueue, Journal
 from mdcluster.runtime.inbox import Inbox
-from mdcluster.runtime.interfaces import Core, PeerMesh, WatchdogFeeder
+from mdcluster.runtime.interfaces import PeerMesh, StateMachine, WatchdogFeeder
 from mdcluster.runtime.journal.store import StartRecord
 from mdcluster.runtime.remote import CallReply, CallRequest, RemoteCalls
 from mdcluster.runtime.wait_exchange import (
@@ -75,7 +75,7 @@ class Runtime:
     def __init__(
         self,
         me: Incarnation,
-        core: Core,
+        core: StateMachine,
         gate: WriteGate,
         journal: Journal,
         *,

@@ -80,7 +80,7 @@ class Quota:
 
 
 @dataclass(slots=True, eq=False)
-class Job:
+class ScheduledJob:
     call: Callable[[], None]
     priority: Priority
     quota: Quota | None = None
@@ -107,18 +107,18 @@ class Scheduler:
         self._timer_wakeup = threading.Condition(self._lock)
         self._has_timer_thread = self._is_ticking = False
         self.rush_until_s = 0.0
-        self._ready: list[Job] = []
-        self._turns: dict[Job, _Turn] = {}
-        self._idle: list[SimpleQueue[Job]] = []
+        self._ready: list[ScheduledJob] = []
+        self._turns: dict[ScheduledJob, _Turn] = {}
+        self._idle: list[SimpleQueue[ScheduledJob]] = []
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._timer_numbers = itertools.count()
 
-    def submit(self, job: Job) -> None:
+    def submit(self, job: ScheduledJob) -> None:
         with self._lock:
             self._ready.append(job)
             self._dispatch()
 
-    def cancel(self, job: Job) -> bool:
+    def cancel(self, job: ScheduledJob) -> bool:
         """Withdraw the job unless it has started. Return whether it will never run."""
         with self._lock:
             if job in self._ready:
@@ -144,12 +144,12 @@ class Scheduler:
             self._wake_timer_thread()
             self._is_ticking = True
 
-    def _start_thread(self) -> "SimpleQueue[Job]":
-        inbox: SimpleQueue[Job] = SimpleQueue()
+    def _start_thread(self) -> "SimpleQueue[ScheduledJob]":
+        inbox: SimpleQueue[ScheduledJob] = SimpleQueue()
         threading.Thread(target=self._work, args=(inbox,), name="job", daemon=True).start()
         return inbox
 
-    def _next_job(self) -> Job | None:
+    def _next_job(self) -> ScheduledJob | None:
         has_turn = len(self._turns) < TURNS_MAX
         able = (
             job
@@ -159,7 +159,7 @@ class Scheduler:
         )
         return min(able, key=_due_s, default=None)
 
-    def _note_start(self, job: Job) -> None:
+    def _note_start(self, job: ScheduledJob) -> None:
         self._ready.remove(job)
         job.started_s = now_s = time.monotonic()
         if job.priority.urgency is not Urgency.LEASE:
@@ -192,7 +192,7 @@ class Scheduler:
 
     # --- threads -----------------------------------------------------------------------------
 
-    def _work(self, inbox: "SimpleQueue[Job]") -> None:
+    def _work(self, inbox: "SimpleQueue[ScheduledJob]") -> None:
         while (job := self._receive(inbox)) is not None:
             if turn := self._turns.get(job):
                 turn.thread_id = threading.get_ident()
@@ -212,7 +212,7 @@ class Scheduler:
                 return
             del job  # An idle thread must not keep the last call's result and caller alive.
 
-    def _receive(self, inbox: "SimpleQueue[Job]") -> Job | None:
+    def _receive(self, inbox: "SimpleQueue[ScheduledJob]") -> ScheduledJob | None:
         try:
             return inbox.get(timeout=IDLE_S)
         except Empty:
@@ -250,7 +250,7 @@ class Scheduler:
         return bool(times_s or self._timers or self._is_ticking)
 
 
-def _due_s(job: Job) -> float:
+def _due_s(job: ScheduledJob) -> float:
     return job.queued_s + job.priority.urgency
 
 
@@ -260,7 +260,7 @@ os.register_at_fork(after_in_child=SCHEDULER.reset)
 
 def start_at_once(call: Callable[[], None]) -> None:
     """Run `call` in another thread, as a part of the caller's own turn."""
-    SCHEDULER.submit(Job(call, PRIORITIES[Urgency.LEASE]))
+    SCHEDULER.submit(ScheduledJob(call, PRIORITIES[Urgency.LEASE]))
 
 
 async def after_rush() -> None:
@@ -285,7 +285,7 @@ class Routine:
             if self._is_submitted:
                 return
             self._is_submitted = True
-        SCHEDULER.submit(Job(self._run_once, self._priority))
+        SCHEDULER.submit(ScheduledJob(self._run_once, self._priority))
 
     def run_in(self, delay_s: float) -> None:
         """Run after the delay, unless another run begins before then."""
@@ -307,4 +307,4 @@ class Routine:
         with self._lock:
             self._is_submitted = is_due_again = self._is_requested
         if is_due_again:
-            SCHEDULER.submit(Job(self._run_once, self._priority))
+            SCHEDULER.submit(ScheduledJob(self._run_once, self._priority))

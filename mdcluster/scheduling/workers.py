@@ -19,7 +19,14 @@ from typing import Any, TypeVar
 
 from mdcluster.errors import MdclusterError
 from mdcluster.scheduling import scheduler
-from mdcluster.scheduling.scheduler import PRIORITIES, SCHEDULER, Job, Priority, Quota, Urgency
+from mdcluster.scheduling.scheduler import (
+    PRIORITIES,
+    SCHEDULER,
+    Priority,
+    Quota,
+    ScheduledJob,
+    Urgency,
+)
 
 
 class IoTimeoutError(MdclusterError):
@@ -45,7 +52,7 @@ class _DeviceQueue:
     """The calls for one device. Only the first is with the scheduler, as `job`."""
 
     calls: deque[_Call] = field(default_factory=deque)
-    job: Job | None = None
+    job: ScheduledJob | None = None
     earlier_jobs_s: float = 0.0
     overdue: bool = False  # The first call has passed its deadline and is still running.
 
@@ -170,11 +177,11 @@ class Workers:
                 loop.call_soon_threadsafe(returned, result, error, queue.busy_s())
 
         priority = min((one.priority for one in queue.calls), key=lambda one: one.urgency)
-        queue.job = Job(work, priority, self._quota)
+        queue.job = ScheduledJob(work, priority, self._quota)
         SCHEDULER.submit(queue.job)
 
 
-def _has_started(job: Job | None) -> bool:
+def _has_started(job: ScheduledJob | None) -> bool:
     return job is not None and job.started_s is not None
 
 

@@ -12,7 +12,7 @@ from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.copies import overwritten
 from mdcluster.core.rules.copies.ailments import Ailment, ailment_of
 from mdcluster.core.rules.copies.older import with_way_back
-from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.core.rules.hints import add_mirror_command
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io.counters import IoCounters
@@ -92,7 +92,7 @@ class ArrayMeasurements:
             count, _ = self._failed_reads.pop(device, (0, ""))
             if read.problem:
                 self._failed_reads[device] = count + 1, read.problem
-                self._evidence[device] = Evidence(Finding.UNREACHABLE, now_ms)
+                self._evidence[device] = Evidence(DiskFinding.UNREACHABLE, now_ms)
             else:
                 self._evidence.pop(device, None)
         in_use = {member.device for member in state.writable}

@@ -188,8 +188,8 @@ def parse_nbd(data):
 
 
 def nbd_seeds():
-    request, info = nbd.Request(nbd.Command.WRITE, 1, 512, 512), nbd.InfoRequest("a", (3,))
-    return [request.pack(), info.pack(), nbd_codec.encode_option(nbd.Option.GO), bytes(4)]
+    request, info = nbd.NbdRequest(nbd.NbdCommand.WRITE, 1, 512, 512), nbd.InfoRequest("a", (3,))
+    return [request.pack(), info.pack(), nbd_codec.encode_option(nbd.NbdOption.GO), bytes(4)]
 
 
 EMPTY_BATCH = store._codec(store.NEWEST_FORMAT).encode(store.Batch(()))

@@ -15,7 +15,7 @@ from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, MemberState, Mismatch, SyncKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId
 from mdcluster.core.rules.copies import survivors, verdicts, views
-from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.core.rules.geometry import survives_without, sync_end_sectors
 from mdcluster.core.rules.old_copies import min_current_version
 from tests.scenarios import formatting
@@ -102,7 +102,7 @@ class Md(HostBase):
         if state is None or (state.running and array not in self.md):
             return None
         read = [m.device for m in state.in_sync if self.disk(m.device).works_for(self.name)]
-        copies = Copies(state, dict.fromkeys(read, Evidence(Finding.INTACT, 0)))
+        copies = Copies(state, dict.fromkeys(read, Evidence(DiskFinding.INTACT, 0)))
         old = (x.device for x in copies if x.device in devices and x.member not in state.writable)
         return next((survivors.target_refusal(copies, device, 0) for device in old), None)
 

@@ -5,7 +5,12 @@ from typing import Final
 
 from mdcluster.md.embedded.nbd import protocol as proto
 from mdcluster.md.embedded.nbd import wire
-from mdcluster.md.embedded.nbd.protocol import Export, ExportFlag, HandshakeFlag, NbdProtocolError
+from mdcluster.md.embedded.nbd.protocol import (
+    ExportFlag,
+    ExportInfo,
+    HandshakeFlag,
+    NbdProtocolError,
+)
 
 REPLY_BYTES: Final = 16
 OPTION_REPLY_HEADER_BYTES: Final = 20
@@ -67,9 +72,9 @@ def decode_option_reply(data: bytes | memoryview) -> OptionReplyHeader:
     return OptionReplyHeader(option, reply, length_bytes)
 
 
-def decode_export(data: bytes | memoryview) -> Export:
+def decode_export(data: bytes | memoryview) -> ExportInfo:
     """Decode the size and transmission flags. The protocol requires ignoring unknown flags."""
     proto._check_length(data, EXPORT_INFO_BYTES, "export")
     size_bytes, flags = wire.EXPORT.unpack(data)
     known = flags & sum(ExportFlag)
-    return Export(size_bytes, ExportFlag(known))
+    return ExportInfo(size_bytes, ExportFlag(known))

@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
-from mdcluster.control.storage_test import Op
+from mdcluster.control.storage_test import StorageTestOp
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.tools.storage_test import command
 from mdcluster.tools.storage_test.nodes import Nodes
-from mdcluster.tools.storage_test.report import Report
+from mdcluster.tools.storage_test.report import StorageTestReport
 from tests.unit.tools import schemas
 from tests.vm.cluster import reserved
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
@@ -165,12 +165,12 @@ def crash_while_preempted(cluster):
     """Take the command's steps until the origin is locked out, and then replace its daemon."""
     send = partial(command._send, cluster.client("node1").path)
     nodes = Nodes(str(uuid.uuid4()), send, "node1", ("node1", "node2"))
-    (target,) = command.inspect(nodes, Report(), ["/dev/mapper/d1"])
-    nodes.ask("node1", Op.MARK)
-    for op in (Op.FIND, Op.CHECK_PATHS, Op.REGISTER):
+    (target,) = command.inspect(nodes, StorageTestReport(), ["/dev/mapper/d1"])
+    nodes.ask("node1", StorageTestOp.MARK)
+    for op in (StorageTestOp.FIND, StorageTestOp.CHECK_PATHS, StorageTestOp.REGISTER):
         nodes.ask_all(op, target=target)
-    nodes.ask("node2", Op.RESERVE)
-    nodes.ask("node2", Op.PREEMPT, slot=0)
+    nodes.ask("node2", StorageTestOp.RESERVE)
+    nodes.ask("node2", StorageTestOp.PREEMPT, slot=0)
     scan = cluster.lab["node1"].run(
         "mdcadm --zero-superblock --dry-run /dev/mapper/d1", check=False
     )

@@ -16,7 +16,7 @@ class CallStyle(Enum):
     STEP = "runner, step"  # The function is called for each array, node or device.
 
 
-class Action(NamedTuple):
+class CliAction(NamedTuple):
     function: str  # "module:function", relative to `mdcluster.tools`
     call_style: CallStyle
     verb: str = ""  # the type of request that is sent to the daemon, a value of `Verb`
@@ -38,45 +38,45 @@ def _step_action(
     plan: str = "",
     *flags: str,
     by: str = "changes:request",
-) -> Action:
-    return Action(f"commands.{by}", CallStyle.STEP, verb, subject, flags, done, plan)
+) -> CliAction:
+    return CliAction(f"commands.{by}", CallStyle.STEP, verb, subject, flags, done, plan)
 
 
-def _runner_action(function: str, verb: str = "", done: str = "", plan: str = "") -> Action:
-    return Action(f"commands.{function}", CallStyle.RUNNER, verb, done_text=done, plan_text=plan)
+def _runner_action(function: str, verb: str = "", done: str = "", plan: str = "") -> CliAction:
+    return CliAction(f"commands.{function}", CallStyle.RUNNER, verb, done_text=done, plan_text=plan)
 
 
 # fmt: off
 ACTIONS: Final = {
-    "examine": Action("mdadm.examine:run", CallStyle.NOTHING),
-    "examine-bitmap": Action("mdadm.examine_bitmap:run", CallStyle.NOTHING),
-    "examine-badblocks": Action("mdadm.query:badblocks", CallStyle.NOTHING),
-    "query": Action("mdadm.query:query", CallStyle.NOTHING),
-    "check-timing": Action("commands.reports:check_timing", CallStyle.NOTHING),
-    "init-quorum-disk": Action("commands.quorum_disk:run", CallStyle.NOTHING),
-    "setup": Action("setup.command:run", CallStyle.NOTHING),
-    "add-node": Action("setup.command:run", CallStyle.NOTHING),
-    "remove-node": Action("setup.command:run", CallStyle.NOTHING),
+    "examine": CliAction("mdadm.examine:run", CallStyle.NOTHING),
+    "examine-bitmap": CliAction("mdadm.examine_bitmap:run", CallStyle.NOTHING),
+    "examine-badblocks": CliAction("mdadm.query:badblocks", CallStyle.NOTHING),
+    "query": CliAction("mdadm.query:query", CallStyle.NOTHING),
+    "check-timing": CliAction("commands.reports:check_timing", CallStyle.NOTHING),
+    "init-quorum-disk": CliAction("commands.quorum_disk:run", CallStyle.NOTHING),
+    "setup": CliAction("setup.command:run", CallStyle.NOTHING),
+    "add-node": CliAction("setup.command:run", CallStyle.NOTHING),
+    "remove-node": CliAction("setup.command:run", CallStyle.NOTHING),
 
-    "events": Action("live.events:run", CallStyle.SOCKET),
-    "monitor": Action("monitor.command:run", CallStyle.SOCKET),
-    "watch": Action("live.watch:run", CallStyle.SOCKET),
-    "wait-ready": Action("commands.readiness:run", CallStyle.SOCKET),
-    "serve": Action("serve.command:run", CallStyle.SOCKET),
+    "events": CliAction("live.events:run", CallStyle.SOCKET),
+    "monitor": CliAction("monitor.command:run", CallStyle.SOCKET),
+    "watch": CliAction("live.watch:run", CallStyle.SOCKET),
+    "wait-ready": CliAction("commands.readiness:run", CallStyle.SOCKET),
+    "serve": CliAction("serve.command:run", CallStyle.SOCKET),
 
-    "detail": Action("commands.reports:detail", CallStyle.CLIENT),
-    "mdstat": Action("commands.reports:mdstat", CallStyle.CLIENT),
-    "cluster": Action("commands.reports:cluster", CallStyle.CLIENT),
-    "why": Action("commands.reports:why", CallStyle.CLIENT),
-    "what-if": Action("commands.what_if:run", CallStyle.CLIENT),
-    "history": Action("commands.reports:history", CallStyle.CLIENT),
-    "wait": Action("commands.reports:wait", CallStyle.CLIENT),
-    "wait-clean": Action("commands.reports:wait_clean", CallStyle.CLIENT),
-    "doctor": Action("commands.doctor:run", CallStyle.CLIENT),
-    "report": Action("commands.support_bundle:run", CallStyle.CLIENT),
-    "test-fencing": Action("commands.fence_test:run", CallStyle.CLIENT),
-    "test-storage": Action("storage_test.command:run", CallStyle.CLIENT),
-    "scheduled-check": Action("commands.scheduled_check:run", CallStyle.CLIENT),
+    "detail": CliAction("commands.reports:detail", CallStyle.CLIENT),
+    "mdstat": CliAction("commands.reports:mdstat", CallStyle.CLIENT),
+    "cluster": CliAction("commands.reports:cluster", CallStyle.CLIENT),
+    "why": CliAction("commands.reports:why", CallStyle.CLIENT),
+    "what-if": CliAction("commands.what_if:run", CallStyle.CLIENT),
+    "history": CliAction("commands.reports:history", CallStyle.CLIENT),
+    "wait": CliAction("commands.reports:wait", CallStyle.CLIENT),
+    "wait-clean": CliAction("commands.reports:wait_clean", CallStyle.CLIENT),
+    "doctor": CliAction("commands.doctor:run", CallStyle.CLIENT),
+    "report": CliAction("commands.support_bundle:run", CallStyle.CLIENT),
+    "test-fencing": CliAction("commands.fence_test:run", CallStyle.CLIENT),
+    "test-storage": CliAction("storage_test.command:run", CallStyle.CLIENT),
+    "scheduled-check": CliAction("commands.scheduled_check:run", CallStyle.CLIENT),
 
     "create": _runner_action("create:create", "create", plan="create {array}"),
     "adopt": _runner_action("create:adopt", "adopt", plan="adopt {devices}"),
@@ -165,5 +165,5 @@ ACTIONS: Final = {
 }
 # fmt: on
 """How to run each mode and action option (see `table.py`) that works on cluster arrays."""
-ACTIVATE_WITH_TIMEOUT: Final = Action("commands.readiness:activate", CallStyle.SOCKET)
+ACTIVATE_WITH_TIMEOUT: Final = CliAction("commands.readiness:activate", CallStyle.SOCKET)
 ACTIONS_BY_VERB: Final = {action.verb: action for action in ACTIONS.values() if action.verb}

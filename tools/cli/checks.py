@@ -12,7 +12,7 @@ from mdcluster.tools.cli.command import (
     Command,
     Step,
 )
-from mdcluster.tools.cli.options import Mode, OptionSupport
+from mdcluster.tools.cli.options import CliMode, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.cli.values import UsageError
 
@@ -77,12 +77,16 @@ def _check_node_scope(command: Command) -> None:
     given = [name for name in ("local", "all-nodes") if command.has(name)]
     if len(given) > 1:
         raise UsageError("--local and --all-nodes contradict each other: give one of them")
-    if not given or command.mode is Mode.ASSEMBLE or _is_doctor_fix(command):
+    if not given or command.mode is CliMode.ASSEMBLE or _is_doctor_fix(command):
         return
     actions = {step.action for step in command.steps}
     actions |= {"stop", "run", "readonly", "readwrite"} & set(command.options)
     others = actions - {"stop", "run", "wait", "wait-clean"}
-    if command.mode not in (Mode.MISC, Mode.MANAGE) or others or not actions & {"stop", "run"}:
+    if (
+        command.mode not in (CliMode.MISC, CliMode.MANAGE)
+        or others
+        or not actions & {"stop", "run"}
+    ):
         raise UsageError(f"--{given[0]} is only meaningful with --assemble, --run or --stop")
 
 
@@ -105,9 +109,9 @@ def _check_option_conflicts(command: Command) -> None:
 
 
 def _is_change(command: Command, actions: set[str]) -> bool:
-    if command.mode is Mode.MISC:
+    if command.mode is CliMode.MISC:
         return not actions & _READ_ONLY_ACTIONS or _is_doctor_fix(command)
-    return command.mode is not Mode.MONITOR
+    return command.mode is not CliMode.MONITOR
 
 
 def _check_misc(command: Command) -> None:
@@ -411,11 +415,11 @@ def _check_monitor(command: Command) -> None:
 
 
 _CHECK_BY_MODE: Final = {
-    Mode.CREATE: _check_create,
-    Mode.ASSEMBLE: _check_assemble,
-    Mode.MANAGE: _check_manage,
-    Mode.GROW: _check_grow,
-    Mode.MISC: _check_misc,
-    Mode.MONITOR: _check_monitor,
+    CliMode.CREATE: _check_create,
+    CliMode.ASSEMBLE: _check_assemble,
+    CliMode.MANAGE: _check_manage,
+    CliMode.GROW: _check_grow,
+    CliMode.MISC: _check_misc,
+    CliMode.MONITOR: _check_monitor,
 }
 """The validator of each mode. Modes that cluster arrays never support have none."""

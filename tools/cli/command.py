@@ -7,7 +7,7 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from mdcluster.tools.cli import values
-from mdcluster.tools.cli.options import Mode, OptionKind
+from mdcluster.tools.cli.options import CliMode, OptionKind
 from mdcluster.tools.cli.table import option_names
 
 MISC_ACTIONS: Final = option_names(OptionKind.ACTION)
@@ -56,7 +56,7 @@ class Command:
     lists its members. In other modes, `steps` lists all devices."""
 
     def __init__(
-        self, mode: Mode, steps: tuple[Step, ...], options: dict[str, str], verbosity: int
+        self, mode: CliMode, steps: tuple[Step, ...], options: dict[str, str], verbosity: int
     ) -> None:
         self.mode = mode
         self.array = ""
@@ -72,11 +72,11 @@ class Command:
     @property
     def action(self) -> str:
         """The first step's action in misc mode, and otherwise the name of the mode."""
-        return self.steps[0].action if self.mode is Mode.MISC else self.mode
+        return self.steps[0].action if self.mode is CliMode.MISC else self.mode
 
     def split_by_action(self) -> "list[Command]":
         """Split a misc-mode command into one command per action. Other modes give `[self]`."""
-        if self.mode is not Mode.MISC:
+        if self.mode is not CliMode.MISC:
             return [self]
         grouped = groupby(self.steps, lambda step: step.action)
         return [self.with_steps(tuple(steps)) for _, steps in grouped]
@@ -118,5 +118,5 @@ class Command:
 
 class HelpRequest(NamedTuple):
     option: str  # "help", "help-options", "help-config" or "version"
-    mode: Mode | None = None  # the mode to describe, as in `--create --help`
+    mode: CliMode | None = None  # the mode to describe, as in `--create --help`
     verb: str = ""  # the action to describe instead, as in `--fail --help`

@@ -18,14 +18,20 @@ from mdcluster.tools.cli.command import (
     HelpRequest,
     Step,
 )
-from mdcluster.tools.cli.options import Mode, Option, OptionKind, OptionSupport
+from mdcluster.tools.cli.options import CliMode, Option, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS, OPTIONS_BY_RELEASE, SYNONYMS, option_by_letter
 from mdcluster.tools.cli.values import UsageError
 
 WORDS_MAX: Final = 4096
 
 _HELP_OPTIONS: Final = ("help", "help-options", "help-config")
-_SINGLE_ARRAY_MODES: Final = (Mode.CREATE, Mode.BUILD, Mode.ASSEMBLE, Mode.MANAGE, Mode.GROW)
+_SINGLE_ARRAY_MODES: Final = (
+    CliMode.CREATE,
+    CliMode.BUILD,
+    CliMode.ASSEMBLE,
+    CliMode.MANAGE,
+    CliMode.GROW,
+)
 _REPEAT_ERRORS: Final = {
     "mount": "--mount given twice: {old} and {new}; to take all mounted volumes, give --mount=auto",
     "chunk": "chunk/rounding may only be specified once. Second value is {new}.",
@@ -99,7 +105,7 @@ def parse_unchecked(words: Sequence[str]) -> Command | HelpRequest:
 class _Parser:
     def __init__(self, words: list[str]) -> None:
         self.words = words
-        self.mode: Mode | None = None
+        self.mode: CliMode | None = None
         self.action = ""  # the action option that applies to the next devices
         self.verb = ""  # the last action of misc or manage mode, which `--help` describes
         self.steps: list[Step] = []
@@ -168,15 +174,15 @@ class _Parser:
         if option.kind is not OptionKind.ANY:
             self._set_mode(option, value, shown)
         is_action = option.kind in (*_MISC_KINDS, OptionKind.MEMBER) and option.name != "with"
-        if is_action and self.mode in (Mode.MISC, Mode.MANAGE):
+        if is_action and self.mode in (CliMode.MISC, CliMode.MANAGE):
             self.verb = option.name
-        if option.name in ("write-mostly", "readwrite") and self.mode is not Mode.MISC:
+        if option.name in ("write-mostly", "readwrite") and self.mode is not CliMode.MISC:
             self.write_mostly = option.name == "write-mostly"
         if option.name in ("verbose", "quiet"):
             self.verbosity += 1 if option.name == "verbose" else -1
-        elif option.kind in _MISC_KINDS and self.mode is Mode.MISC:
+        elif option.kind in _MISC_KINDS and self.mode is CliMode.MISC:
             self._set_misc_action(option, value)
-        elif option.kind is OptionKind.MEMBER and self.mode is not Mode.INCREMENTAL:
+        elif option.kind is OptionKind.MEMBER and self.mode is not CliMode.INCREMENTAL:
             if option.name == "with" and self.action != "replace":
                 raise UsageError("--with must follow --replace")
             self._check_action_has_device()
@@ -190,7 +196,7 @@ class _Parser:
             raise UsageError(f"{shown} does not set the mode, and so cannot be the first option.")
         if self.mode is None:
             self.mode = wanted
-            if wanted is Mode.MISC and self.steps:
+            if wanted is CliMode.MISC and self.steps:
                 first = self.steps[0].device
                 raise UsageError(suggestions.device_before_option(first, option, value, self.words))
         elif wanted is not self.mode:
@@ -252,15 +258,15 @@ class _Parser:
                 f"An option must be given to set the mode before a second device ({word}) is listed"
                 + verb_suggestion(self.steps[0].device)
             )
-        if self.mode is Mode.MANAGE and self.steps and not self.action:
+        if self.mode is CliMode.MANAGE and self.steps and not self.action:
             raise UsageError(f"Must give one of -a/-r/-f for subsequent devices at {word}")
-        if self.mode is Mode.GROW and self.steps and not self.action:
+        if self.mode is CliMode.GROW and self.steps and not self.action:
             raise UsageError(f"Must give -a/--add for devices to add: {word}")
         if self.action in (*DEVICELESS_ACTIONS, *NODE_ACTIONS):
             raise UsageError(f"--{self.action} takes no device, but {word} is given")
-        if self.mode is Mode.MISC and not self.action:
+        if self.mode is CliMode.MISC and not self.action:
             raise UsageError(f"No action given for {word} in --misc mode; try --detail {word}")
-        is_array = self.mode is not Mode.MISC and not self.steps
+        is_array = self.mode is not CliMode.MISC and not self.steps
         action = "member" if is_array else self.action or "member"
         self.steps.append(Step(action, word, write_mostly=self.write_mostly))
         if not is_array:
@@ -272,23 +278,23 @@ class _Parser:
 
     def build_command(self) -> Command:
         if self.mode is None and self.steps:  # As in mdadm, a lone device means `--query`.
-            self.mode, self.steps = Mode.MISC, [Step("query", self.steps[0].device)]
+            self.mode, self.steps = CliMode.MISC, [Step("query", self.steps[0].device)]
         if self.mode is None:
             raise UsageError("nothing to do; see mdcadm --help")
-        if self.mode is Mode.MISC and not self.steps and self.action:
+        if self.mode is CliMode.MISC and not self.steps and self.action:
             self.steps = [Step(self.action, "")]
-        elif self.mode in (Mode.MANAGE, Mode.GROW, Mode.MISC):
+        elif self.mode in (CliMode.MANAGE, CliMode.GROW, CliMode.MISC):
             self._check_action_has_device()
         command = Command(self.mode, tuple(self.steps), self.options, self.verbosity)
         command.fence_ack_abbreviated = self.fence_ack_abbreviated
         command.overridden_options = self.overridden_options
-        scan = self.mode is Mode.ASSEMBLE and command.has("scan")
+        scan = self.mode is CliMode.ASSEMBLE and command.has("scan")
         if self.mode in _SINGLE_ARRAY_MODES and not scan:
             if not self.steps:
                 raise UsageError("an md device must be given in this mode")
             command.array = self.steps[0].device
             command.steps = tuple(self.steps[1:])
-        if self.mode is Mode.MISC and not self.action and not command.steps:
+        if self.mode is CliMode.MISC and not self.action and not command.steps:
             raise UsageError("no action given in --misc mode, such as --detail")
         return command
 

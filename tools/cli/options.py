@@ -8,7 +8,7 @@ from typing import NamedTuple
 from mdcluster.core.model.reasons import Code, Refusal
 
 
-class Mode(StrEnum):
+class CliMode(StrEnum):
     """mdadm's major modes. Each value is the name of the option that selects the mode."""
 
     CREATE = "create"
@@ -49,14 +49,14 @@ class Option(NamedTuple):
     help_text: str
     metavar: str = ""  # the value's placeholder; '' for no value, in brackets if optional
     kind: OptionKind = OptionKind.PLAIN
-    required_mode: Mode | None = None  # The option sets this mode and allows no other.
-    default_mode: Mode | None = None  # The option sets this mode if none is set yet.
-    modes: tuple[Mode, ...] = tuple(Mode)  # the modes in which the option is valid
+    required_mode: CliMode | None = None  # The option sets this mode and allows no other.
+    default_mode: CliMode | None = None  # The option sets this mode if none is set yet.
+    modes: tuple[CliMode, ...] = tuple(CliMode)  # the modes in which the option is valid
     letter: str = ""  # the short form; if options share one, the first in the table wins
     synonyms: tuple[str, ...] = ()
     support: OptionSupport = OptionSupport.SAME
     note: str = ""  # a remark for the manual, or the reason if `support` is REFUSED
-    refused_in: Mapping[Mode, str] = {}  # by mode, why cluster arrays refuse the option
+    refused_in: Mapping[CliMode, str] = {}  # by mode, why cluster arrays refuse the option
 
     @property
     def needs_value(self) -> bool:
@@ -67,7 +67,7 @@ class Option(NamedTuple):
         """Whether cluster arrays accept this option in any mode."""
         return any(not self.refusal(mode) for mode in self.modes)
 
-    def refusal(self, mode: Mode) -> Refusal | None:
+    def refusal(self, mode: CliMode) -> Refusal | None:
         """Return why cluster arrays do not support this option in `mode`, or None if they do."""
         why = self.note if self.support is OptionSupport.REFUSED else self.refused_in.get(mode)
         return Refusal(Code.INVALID, why) if why else None

@@ -7,20 +7,20 @@ mode rules in mdadm.c). The table generates the help, completions and man page.
 from functools import partial
 from typing import Final
 
-from mdcluster.tools.cli.options import Mode, Option, OptionKind, OptionSupport
+from mdcluster.tools.cli.options import CliMode, Option, OptionKind, OptionSupport
 
 _CLUSTER, _REFUSED, _OWN = OptionSupport.CLUSTER, OptionSupport.REFUSED, OptionSupport.MDCADM_ONLY
 _DIFFERS, _IGNORED = OptionSupport.DIFFERS, OptionSupport.IGNORED
-_CREATE: Final = (Mode.CREATE,)
-_ASSEMBLE: Final = (Mode.ASSEMBLE,)
-_MISC: Final = (Mode.MISC,)
-_MANAGE: Final = (Mode.MANAGE,)
-_GROW: Final = (Mode.GROW,)
-_MONITOR: Final = (Mode.MONITOR,)
-_INCREMENTAL: Final = (Mode.INCREMENTAL,)
-_CREATE_OR_BUILD: Final = (Mode.CREATE, Mode.BUILD)
-_GEOMETRY_MODES: Final = (*_CREATE_OR_BUILD, Mode.GROW)
-_AUTO_OPTION_MODES: Final = (*_CREATE_OR_BUILD, Mode.ASSEMBLE, Mode.INCREMENTAL)
+_CREATE: Final = (CliMode.CREATE,)
+_ASSEMBLE: Final = (CliMode.ASSEMBLE,)
+_MISC: Final = (CliMode.MISC,)
+_MANAGE: Final = (CliMode.MANAGE,)
+_GROW: Final = (CliMode.GROW,)
+_MONITOR: Final = (CliMode.MONITOR,)
+_INCREMENTAL: Final = (CliMode.INCREMENTAL,)
+_CREATE_OR_BUILD: Final = (CliMode.CREATE, CliMode.BUILD)
+_GEOMETRY_MODES: Final = (*_CREATE_OR_BUILD, CliMode.GROW)
+_AUTO_OPTION_MODES: Final = (*_CREATE_OR_BUILD, CliMode.ASSEMBLE, CliMode.INCREMENTAL)
 
 _WHY_NO_WRITE_BEHIND: Final = "every node must read and write each member in the same way"
 _WHY_NO_BACKUP: Final = "they support no reshape that moves data"
@@ -29,45 +29,45 @@ _WHY_NO_JOURNAL: Final = "journals are for raid4, raid5 and raid6, which nodes c
 
 _mode_option = partial(Option, kind=OptionKind.MODE)
 _any_mode_option = partial(Option, kind=OptionKind.ANY)
-_misc_action = partial(Option, kind=OptionKind.ACTION, required_mode=Mode.MISC)
-_misc_by_default = partial(Option, kind=OptionKind.ACTION, default_mode=Mode.MISC, modes=_MISC)
+_misc_action = partial(Option, kind=OptionKind.ACTION, required_mode=CliMode.MISC)
+_misc_by_default = partial(Option, kind=OptionKind.ACTION, default_mode=CliMode.MISC, modes=_MISC)
 """Makes an action option that selects misc mode only if no mode is set yet."""
-_member_action = partial(Option, kind=OptionKind.MEMBER, default_mode=Mode.MANAGE, modes=_MANAGE)
+_member_action = partial(Option, kind=OptionKind.MEMBER, default_mode=CliMode.MANAGE, modes=_MANAGE)
 _own_action = partial(_misc_action, support=_OWN)
 _own_deviceless = partial(_own_action, kind=OptionKind.DEVICELESS)
 _own_on_node = partial(_own_action, kind=OptionKind.NODE)
 _own_modifier = partial(Option, modes=_MISC, support=_OWN)
-_failover_setting = partial(_own_modifier, default_mode=Mode.MISC)
+_failover_setting = partial(_own_modifier, default_mode=CliMode.MISC)
 
 # fmt: off
 _MODE_OPTIONS: Final = (
-    _mode_option("create", "create a new array", required_mode=Mode.CREATE, letter="C",
+    _mode_option("create", "create a new array", required_mode=CliMode.CREATE, letter="C",
         support=_CLUSTER,
         note="the array belongs to the cluster. It replaces a stopped array of its name if it "
         "reuses one of that array's members, or if the policy is stop = node (--run, or answer "
         "yes); members of any other array of the cluster need --zero-superblock first. It erases "
         "the signatures that you confirm"),
-    _mode_option("assemble", "start an existing array", required_mode=Mode.ASSEMBLE, letter="A",
+    _mode_option("assemble", "start an existing array", required_mode=CliMode.ASSEMBLE, letter="A",
         support=_CLUSTER,
         note="the array keeps its name in the cluster. If members are listed, the other members "
         "with data are not used (this needs --run, and marks them faulty); spares stay in the "
         "array"),
-    _mode_option("build", "build an array without superblocks", required_mode=Mode.BUILD,
+    _mode_option("build", "build an array without superblocks", required_mode=CliMode.BUILD,
         letter="B", support=_REFUSED,
         note="superblocks are needed to record which members are up to date"),
-    _mode_option("manage", "change the members of an array (implied)", required_mode=Mode.MANAGE,
+    _mode_option("manage", "change the members of an array (implied)", required_mode=CliMode.MANAGE,
         support=_CLUSTER),
     _mode_option("grow", "change the device count, component size or bitmap",
-        required_mode=Mode.GROW, letter="G", support=_CLUSTER),
-    _mode_option("misc", "report on arrays and devices (implied)", required_mode=Mode.MISC),
-    _mode_option("monitor", "monitor arrays and send alerts", required_mode=Mode.MONITOR,
+        required_mode=CliMode.GROW, letter="G", support=_CLUSTER),
+    _mode_option("misc", "report on arrays and devices (implied)", required_mode=CliMode.MISC),
+    _mode_option("monitor", "monitor arrays and send alerts", required_mode=CliMode.MONITOR,
         letter="F", synonyms=("follow",), support=_CLUSTER,
         note="run it on every node; normally the writer's monitor sends the alerts"),
     _mode_option("incremental", "add a newly detected device to its array",
-        required_mode=Mode.INCREMENTAL, letter="I", support=_REFUSED,
+        required_mode=CliMode.INCREMENTAL, letter="I", support=_REFUSED,
         note="the daemon finds the members of its arrays by itself"),
     _mode_option("auto-detect", "have the kernel start auto-detected arrays",
-        required_mode=Mode.AUTODETECT, support=_REFUSED,
+        required_mode=CliMode.AUTODETECT, support=_REFUSED,
         note="the kernel looks for 0.90 superblocks, which nodes cannot share"),
 )
 
@@ -117,7 +117,7 @@ _CLUSTER_REPORT_OPTIONS: Final = (
         "after a timeout it may still succeed, until --deactivate cancels it"),
     _own_deviceless("doctor", "check that all nodes are set up to survive a failure"),
     _own_modifier("fix", "with --doctor, --setup or --add-node: cure unsafe host settings",
-        default_mode=Mode.MISC),
+        default_mode=CliMode.MISC),
     _own_action("report", "write a support bundle from all nodes to a .tar.gz file",
         note="it has no secret keys or passwords"),
     _own_deviceless("test-fencing", "check that the fence agent sees every running node",
@@ -146,11 +146,11 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
     _own_action("activate", "start an exclusive array on this node",
         note="it is refused while another node has the array, and waits if that node is dead"),
     _own_modifier("migrate", "with --activate: as a second node, for a live migration",
-        default_mode=Mode.MISC,
+        default_mode=CliMode.MISC,
         note="both nodes can write until one runs --deactivate: never use it for a mount"),
     _own_modifier("run-after-wait",
         "with --activate or --assemble: as --run, but first wait for missing members",
-        modes=(*_ASSEMBLE, *_MISC), default_mode=Mode.MISC,
+        modes=(*_ASSEMBLE, *_MISC), default_mode=CliMode.MISC,
         note="the wait is degraded_wait_ms of mdcluster.toml"),
     _own_action("deactivate", "stop an exclusive array on this node",
         note="it is refused while the array is open"),
@@ -159,7 +159,7 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
     _own_action("resolve-fork", "keep one half of a forked array and overwrite the other",
         note="without --force it only says what would be lost"),
     _own_modifier("keep", "with --resolve-fork: a member of the half to keep", "DEVICE",
-        default_mode=Mode.MISC),
+        default_mode=CliMode.MISC),
     _own_action("pause", "suspend resync, recovery and spare activation"),
     _own_action("resume", "undo --pause: allow resync, recovery and spare activation"),
     _own_action("serve", "export an exclusive array over NBD, until stopped",
@@ -182,7 +182,7 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
     _own_action("test-storage", "test blank LUNs from all nodes",
         note="it writes to their first 16 MiB, which must be zeroes, and erases what it wrote"),
     _own_modifier("pull-cables", "with --test-storage: also write to a scratch array for this long",
-        "SECONDS", default_mode=Mode.MISC,
+        "SECONDS", default_mode=CliMode.MISC,
         note="it reports each pause of a second or more, and any lost write"),
     _own_deviceless("sync-speed", "limit each resync or check to SIZE a second; or max, or default",
         "SIZE",
@@ -191,17 +191,17 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
     _own_deviceless("sync-budget", "set the limits that the syncs of all arrays share",
         note="the cluster stores them, and --cluster shows them"),
     _own_modifier("total-speed", "with --sync-budget: SIZE a second for all syncs; or max", "SIZE",
-        default_mode=Mode.MISC),
+        default_mode=CliMode.MISC),
     _own_modifier("max-syncs", "with --sync-budget: how many syncs copy at once; or max", "NUMBER",
-        default_mode=Mode.MISC),
+        default_mode=CliMode.MISC),
     _own_modifier("same-disk", "with --sync-budget: turns (the default) or parallel", "MODE",
-        default_mode=Mode.MISC, note="it applies to arrays that have members on the same disk"),
+        default_mode=CliMode.MISC, note="it applies to arrays that have members on the same disk"),
     _own_modifier("trust", "with --action=repair: keep this member's data", "DEVICE",
-        default_mode=Mode.MISC,
+        default_mode=CliMode.MISC,
         note="otherwise the majority wins; in a tie, or until the repair after a crash ends, the "
         "first member"),
     _own_modifier("listed-only", "with --action=repair: only the ranges that --detail lists",
-        default_mode=Mode.MISC),
+        default_mode=CliMode.MISC),
     _own_on_node("continue-without", "two nodes, no witness: go on alone; NODE must be powered off",
         "NODE"),
     _own_action("init-quorum-disk", "format a device or file as the cluster's witness"),
@@ -256,15 +256,15 @@ _SETUP_OPTIONS: Final = (
     _own_on_node("remove-node", "remove NODE from the cluster, over ssh", "NODE",
         note="it is refused while NODE has an array open or awaits fencing, or another is down"),
     _own_modifier("witness", "with --setup: a blank quorum disk, or etcd's URLs", "WHERE",
-        default_mode=Mode.MISC),
+        default_mode=CliMode.MISC),
     _own_modifier("sites", "with --setup: the disks at each site, as SITE=GLOB,...", "DISKS",
-        default_mode=Mode.MISC),
+        default_mode=CliMode.MISC),
     _own_modifier("fence-agent", "with --setup: a fence agent, as NAME[,KEY=VALUE...]", "AGENT",
-        default_mode=Mode.MISC),
+        default_mode=CliMode.MISC),
     _own_modifier("short-timings", "with --setup: fence sooner, but tolerate shorter pauses",
-        default_mode=Mode.MISC),
+        default_mode=CliMode.MISC),
     _own_modifier("yes", "carry out the plan without asking; its cures also need --fix",
-        default_mode=Mode.MISC),
+        default_mode=CliMode.MISC),
 )
 
 _ARRAY_CHANGE_OPTIONS: Final = (
@@ -279,7 +279,7 @@ _ARRAY_CHANGE_OPTIONS: Final = (
     _misc_by_default("readonly", "make an array read-only", letter="o",
         modes=(*_CREATE, *_ASSEMBLE, *_MANAGE, *_MISC), support=_CLUSTER,
         note="it is refused while the array is open, and lasts until --readwrite or a full --stop",
-        refused_in={Mode.CREATE: "the initial resync must write; set the array read-only "
+        refused_in={CliMode.CREATE: "the initial resync must write; set the array read-only "
         "afterwards"}),
     _misc_by_default("readwrite", "make an array writable", letter="w", modes=(*_MANAGE, *_MISC),
         support=_CLUSTER),
@@ -341,11 +341,11 @@ _GEOMETRY_OPTIONS: Final = (
         synonyms=("spare-disks",)),
     Option("chunk", "chunk size of raid10, in KiB or with K, M", "SIZE", modes=_GEOMETRY_MODES,
         letter="c", synonyms=("rounding",), support=_DIFFERS, note="it must be a power of two",
-        refused_in={Mode.GROW: "changing the chunk size would require moving data"}),
+        refused_in={CliMode.GROW: "changing the chunk size would require moving data"}),
     Option("layout", "layout of raid10: n2, n3, ...", "LAYOUT", modes=_GEOMETRY_MODES, letter="p",
         synonyms=("parity",), support=_DIFFERS,
         note="far and offset are refused: nodes cannot share them",
-        refused_in={Mode.GROW: "changing the layout would require moving data"}),
+        refused_in={CliMode.GROW: "changing the layout would require moving data"}),
     Option("size", "space used on each device, in KiB or with K, M, G, T", "SIZE",
         modes=_GEOMETRY_MODES, letter="z", support=_CLUSTER,
         note="--grow can raise or lower it. Shrink the file system before lowering it, and check "
@@ -358,10 +358,11 @@ _GEOMETRY_OPTIONS: Final = (
     Option("data-offset", "where data begins on each device", "OFFSET", modes=(*_CREATE, *_GROW),
         support=_DIFFERS,
         note="members of an earlier array keep theirs by default. Below 5M the array has room for "
-        "fewer nodes; variable is refused", refused_in={Mode.GROW: "data would have to be moved"}),
+        "fewer nodes; variable is refused",
+        refused_in={CliMode.GROW: "data would have to be moved"}),
     Option("assume-clean", "skip the initial resync: the members are identical",
         modes=(*_CREATE_OR_BUILD, *_GROW), support=_DIFFERS,
-        refused_in={Mode.GROW: "the added space is always resynced"}),
+        refused_in={CliMode.GROW: "the added space is always resynced"}),
     Option("write-zeroes", "write zeroes instead of the initial resync", modes=_CREATE,
         support=_REFUSED, note="the writer initializes members by a resync"),
     Option("bitmap", "internal (default), clustered (the same) or none", "KIND", letter="b",
@@ -379,7 +380,7 @@ _GEOMETRY_OPTIONS: Final = (
     Option("consistency-policy", "bitmap or resync", "POLICY", letter="k",
         modes=(*_CREATE, *_GROW), support=_DIFFERS,
         note="only bitmap and resync (the same as --bitmap=none) are supported",
-        refused_in={Mode.GROW: "use --bitmap=none or --bitmap=internal"}),
+        refused_in={CliMode.GROW: "use --bitmap=none or --bitmap=internal"}),
     Option("logical-block-size", "logical block size in bytes", "BYTES", modes=_CREATE,
         support=_REFUSED, note="cluster superblocks do not store it"),
     Option("nodes", "number of nodes with a bitmap", "N", modes=(*_CREATE, *_ASSEMBLE, *_GROW),
@@ -460,7 +461,7 @@ _MONITOR_OPTIONS: Final = (
     _own_modifier("everywhere", "send alerts from every node, not only the writer", modes=_MONITOR),
     _own_modifier("retry-on-error", "repeat a fault's alert if the program exits with any error",
         modes=_MONITOR),
-    Option("no-sharing", "do not move spares between arrays", required_mode=Mode.MONITOR,
+    Option("no-sharing", "do not move spares between arrays", required_mode=CliMode.MONITOR,
         support=_IGNORED, note="spares never move, and spare-group= has no effect"),
 )
 
@@ -533,7 +534,7 @@ def option_names(*kinds: OptionKind) -> tuple[str, ...]:
     return tuple(option.name for option in OPTIONS.values() if option.kind in kinds)
 
 
-def option_by_letter(letter: str, mode: Mode | None) -> Option | None:
+def option_by_letter(letter: str, mode: CliMode | None) -> Option | None:
     """Return the option that the short option `letter` stands for in `mode`, or None if unknown.
     Without a mode, prefer an option that sets a mode or needs none. If no option with this letter
     is valid, return the first, so that the caller can report the wrong mode."""

@@ -3,7 +3,7 @@
 from textwrap import TextWrapper
 from typing import Final
 
-from mdcluster.tools.cli.options import Mode, Option, OptionKind, OptionSupport
+from mdcluster.tools.cli.options import CliMode, Option, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTION_GROUPS, OPTIONS, option_by_letter
 from mdcluster.tools.cli.verb_help import VERB_HELP, description, options_of
 from mdcluster.tools.output import PROGRAM_NAME
@@ -83,7 +83,7 @@ def help_text(mode: str | None) -> str:
         parts.append(_fill(f"{description(verb)} {_PASS_THROUGH_TEXT}"))
     else:
         parts.append(_fill(description(verb)))
-        in_mode = Mode(mode) if verb.kind is OptionKind.MODE else None
+        in_mode = CliMode(mode) if verb.kind is OptionKind.MODE else None
         if lines := "".join(_option_line(option, in_mode) for option in options_of(mode)):
             parts.append(f"Options:\n{lines}")
     if entry and entry.exit_codes:
@@ -139,7 +139,7 @@ def version_text() -> str:
     return f"{PROGRAM_NAME} - {own} (with the command line of mdadm - v4.2)\n"
 
 
-def _option_line(option: Option, mode: Mode | None) -> str:
+def _option_line(option: Option, mode: CliMode | None) -> str:
     modes = option.modes if mode is None else (mode,)
     has_letter = any(option_by_letter(option.letter, one) is option for one in modes)
     short = f"-{option.letter}" if option.letter and has_letter else ""

@@ -6,7 +6,7 @@ Only those two import this module, so it does not slow other commands. A verb's 
 
 from typing import Final, NamedTuple
 
-from mdcluster.tools.cli.options import Mode, Option, OptionKind, OptionSupport
+from mdcluster.tools.cli.options import CliMode, Option, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS
 
 
@@ -268,15 +268,15 @@ def options_of(verb: str) -> list[Option]:
     named = [OPTIONS[name] for name in VERB_HELP[verb].options.split()]
     if OPTIONS[verb].kind is not OptionKind.MODE:
         return named
-    return [*(option for option in OPTIONS.values() if _belongs_to(option, Mode(verb))), *named]
+    return [*(option for option in OPTIONS.values() if _belongs_to(option, CliMode(verb))), *named]
 
 
-def _belongs_to(option: Option, mode: Mode) -> bool:
+def _belongs_to(option: Option, mode: CliMode) -> bool:
     if option.kind in (OptionKind.MODE, OptionKind.ANY) or option.support is OptionSupport.IGNORED:
         return False
     if option.name == "delay":  # Other modes accept it, as in mdadm, but ignore it.
-        return mode is Mode.MONITOR
-    if mode is Mode.MISC and option.name not in VERB_HELP:
+        return mode is CliMode.MONITOR
+    if mode is CliMode.MISC and option.name not in VERB_HELP:
         return False  # These are listed with their actions.
     return (
         option.required_mode in (None, mode) and mode in option.modes and not option.refusal(mode)

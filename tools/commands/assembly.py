@@ -18,7 +18,7 @@ from mdcluster.control.verbs import AssembleArgs, NoArgs, Scope, Verb
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command, Step
-from mdcluster.tools.cli.options import Mode
+from mdcluster.tools.cli.options import CliMode
 from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id, started_text
 from mdcluster.tools.mdadm import mdadmconf
 from mdcluster.tools.mdadm.mdadmconf import ArrayLine
@@ -48,7 +48,7 @@ def _start(runner: ChangeRunner, array: str, devices: tuple[str, ...], run: bool
         values.uuid(command.options["uuid"]) if command.has("uuid") else None,
         command.has("force"),
         run or command.has("run"),
-        command.has("readonly") and command.mode is Mode.ASSEMBLE,
+        command.has("readonly") and command.mode is CliMode.ASSEMBLE,
         scope=scope_of(command),
         run_after_wait=command.has("run-after-wait"),
     )

@@ -19,7 +19,12 @@ from mdcluster.metadata.errors import DeviceError, MetadataError
 from mdcluster.metadata.scan import ArrayMembers, ScannedDevice, ScanResult
 from mdcluster.metadata.superblock import md_uuid
 from mdcluster.tools.inspection.commits import RingCommit
-from mdcluster.tools.inspection.report import Report, Section, array_title, plain_member_note
+from mdcluster.tools.inspection.report import (
+    InspectionReport,
+    Section,
+    array_title,
+    plain_member_note,
+)
 from mdcluster.tools.inspection.verdicts import ArrayVerdicts, judge_members, problems_of
 
 TEXT_EXTENTS_MAX: Final = 16
@@ -34,8 +39,8 @@ class SlotBits:
     stable: bool = True  # Two consecutive reads of the slot were equal.
 
 
-def bitmap_report(found: ScanResult) -> Report:
-    report = Report(problems=problems_of(found))
+def bitmap_report(found: ScanResult) -> InspectionReport:
+    report = InspectionReport(problems=problems_of(found))
     for array in found.arrays:
         _report_array(array, report)
     return report
@@ -69,7 +74,7 @@ def describe_possible_mismatch(
     return _note_if_incomplete(f"if no host runs it, {dirty} chunks may differ", complete=complete)
 
 
-def _report_array(array: ArrayMembers, report: Report) -> None:
+def _report_array(array: ArrayMembers, report: InspectionReport) -> None:
     judged = judge_members(array)
     rows: list[tuple[str, ...]] = []
     data: list[dict[str, object]] = []

@@ -7,13 +7,18 @@ from mdcluster.metadata.errors import DeviceLocation, ForeignError
 from mdcluster.metadata.scan import ArrayMembers, ScannedDevice, ScanResult
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES, md_uuid
 from mdcluster.tools.inspection.report import (
-    Report,
+    InspectionReport,
     Section,
     absent_member_lines,
     absent_members_json,
     array_title,
 )
-from mdcluster.tools.inspection.verdicts import ArrayVerdicts, Verdict, judge_members, problems_of
+from mdcluster.tools.inspection.verdicts import (
+    ArrayVerdicts,
+    MemberVerdict,
+    judge_members,
+    problems_of,
+)
 
 _PER_MEMBER_FIELDS: Final = frozenset(
     {"device_uuid", "device_number", "device_role", "role", "checksum"}
@@ -21,9 +26,9 @@ _PER_MEMBER_FIELDS: Final = frozenset(
 """Superblock fields that are expected to differ between members."""
 
 
-def compare(found: ScanResult) -> Report:
+def compare(found: ScanResult) -> InspectionReport:
     """Report how members differ and which are current. Members of two arrays are a problem."""
-    report = Report(problems=problems_of(found))
+    report = InspectionReport(problems=problems_of(found))
     for array in found.arrays:
         judged, differing = judge_members(array), differences(array)
         report.sections.append(_verdict_section(array, judged))
@@ -115,7 +120,7 @@ def _array_json(
     }
 
 
-def _member_json(scanned_device: ScannedDevice, verdict: Verdict) -> dict[str, object]:
+def _member_json(scanned_device: ScannedDevice, verdict: MemberVerdict) -> dict[str, object]:
     one, device = scanned_device.display_superblock, scanned_device.device_uuid
     assert device is not None
     term, seq = scanned_device.newest_version

@@ -17,7 +17,7 @@ from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.scan import ScanResult
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.tools.inspection.extract import ExtractError, state_and_member_paths
-from mdcluster.tools.inspection.report import Report, Section
+from mdcluster.tools.inspection.report import InspectionReport, Section
 
 RANGE_MAX_SECTORS: Final = 16 * 2048
 LINE_BYTES: Final = 16
@@ -31,10 +31,10 @@ class _Copy(NamedTuple):
     data: bytes
 
 
-def show_copies(found: ScanResult, sectors: str, folder: str | None) -> Report:
+def show_copies(found: ScanResult, sectors: str, folder: str | None) -> InspectionReport:
     """Report the copies of the range `sectors`, and write each to a new file in `folder`."""
     state, paths = state_and_member_paths(found)
-    report = Report()
+    report = InspectionReport()
     for piece in geometry_of(state).pieces(*_parse_range(sectors, visible_array_sectors(state))):
         copies = list(_read_copies(state, paths, piece, report.problems))
         entries = [

@@ -19,7 +19,7 @@ from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DeviceLocation, MetadataError
 from mdcluster.metadata.scan import ScanResult
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.tools.inspection.report import Report, Section
+from mdcluster.tools.inspection.report import InspectionReport, Section
 from mdcluster.tools.inspection.verdicts import judge_members
 
 COPY_STEP_SECTORS: Final = 8192
@@ -35,7 +35,7 @@ class UnreadableSectorsError(MetadataError):
     kind = "unreadable-sectors"
 
 
-def extract(found: ScanResult, output: str) -> Report:
+def extract(found: ScanResult, output: str) -> InspectionReport:
     """Copy the array's data to the new file `output`. On failure, remove the file and raise."""
     state, paths, stand_ins = _best_copies(found)
     size_bytes = visible_array_sectors(state) * SECTOR
@@ -61,7 +61,7 @@ def extract(found: ScanResult, output: str) -> Report:
     text = f"copied {size_bytes} bytes of {state.name} from {', '.join(members)} to {output}"
     text += "".join(f"; {path} {survivors.STAND_IN_WARNING}" for path in stand_ins)
     entry = {"name": state.name, "members": members, "output": output, "size_bytes": size_bytes}
-    report = Report(sections=[Section(text)], json_items=[entry])
+    report = InspectionReport(sections=[Section(text)], json_items=[entry])
     if unreadable := unreadable_ranges(state):
         what = f"sectors {format_ranges(unreadable)} were unreadable in the array"
         advice = "they hold filler, not data: restore the files that use them from a backup"

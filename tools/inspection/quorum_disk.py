@@ -3,7 +3,7 @@
 from mdcluster.errors import MdclusterError
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DamagedError, DeviceLocation, MetadataError
-from mdcluster.tools.inspection.report import Report, Section
+from mdcluster.tools.inspection.report import InspectionReport, Section
 from mdcluster.witness.client import load_snapshot
 from mdcluster.witness.disk import MAGIC, SLOTS, QuorumDisk
 
@@ -18,7 +18,7 @@ def is_quorum_disk(path: str) -> bool:
         return False  # The error is reported later, when the device is read as a member.
 
 
-def add_quorum_disk(report: Report, path: str) -> None:
+def add_quorum_disk(report: InspectionReport, path: str) -> None:
     try:
         _report_disk(report, QuorumDisk(path))
     except MetadataError as error:
@@ -29,7 +29,7 @@ def add_quorum_disk(report: Report, path: str) -> None:
         )
 
 
-def _report_disk(report: Report, disk: QuorumDisk) -> None:
+def _report_disk(report: InspectionReport, disk: QuorumDisk) -> None:
     contents = disk.read()
     newest = max(contents.registers.values(), key=lambda one: one.snapshot_term, default=None)
     entries = load_snapshot(disk, newest).entries if newest and newest.snapshot_term else ()

@@ -20,7 +20,7 @@ class Section:
 
 
 @dataclass(slots=True)
-class Report:
+class InspectionReport:
     sections: list[Section] = field(default_factory=list)  # the text output
     json_items: list[dict[str, object]] = field(default_factory=list)
     problems: list[MetadataError] = field(default_factory=list)  # These decide the exit code.

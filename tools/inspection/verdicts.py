@@ -25,7 +25,7 @@ _IN_SYNC_VERDICTS: Final = frozenset({"wins", "resyncing", "damaged"})
 _MIRROR_LEVELS: Final = frozenset({1, 10})
 
 
-class Verdict(NamedTuple):
+class MemberVerdict(NamedTuple):
     wins: bool  # md would read from this member.
     word: str  # the verdict in one word, such as "behind" or "faulty"
     why: str
@@ -48,7 +48,7 @@ class AbsentMember(NamedTuple):
 class ArrayVerdicts:
     rule: str  # a sentence that explains how the verdicts were reached
     newest: commits.RingCommit | None  # the deciding commit; None if event counts decided
-    verdicts: dict[str, Verdict]  # by member path
+    verdicts: dict[str, MemberVerdict]  # by member path
     absent: tuple[AbsentMember, ...]  # These members may hold newer metadata.
     problems: tuple[errors.MetadataError, ...]
 
@@ -69,7 +69,7 @@ def judge_members(array: ArrayMembers) -> ArrayVerdicts:
         for one in array.all_members
     }
     forks = forks_in_array(array.all_members)
-    verdicts |= {path: Verdict(False, "forked", fork.what) for path, fork in forks.items()}
+    verdicts |= {path: MemberVerdict(False, "forked", fork.what) for path, fork in forks.items()}
     absent = [
         AbsentMember(m.device, m.role, m.state) for m in commits.missing_members(array, newest)
     ]
@@ -117,27 +117,31 @@ def _judge_by_commit(
     newest: commits.RingCommit,
     read_roles: frozenset[int] | None,
     min_version: tuple[int, int],
-) -> Verdict:
+) -> MemberVerdict:
     known, at = commits.committed_member(device, newest), newest.record.version
     if known is None:
-        return Verdict(False, "removed", f"commit {at} does not list this device: it was removed")
+        return MemberVerdict(
+            False, "removed", f"commit {at} does not list this device: it was removed"
+        )
     if known.state is MemberState.FAULTY:
-        return Verdict(False, "faulty", f"commit {at} lists it as failed; its data is not used")
+        return MemberVerdict(
+            False, "faulty", f"commit {at} lists it as failed; its data is not used"
+        )
     if device.newest_version < min_version:
-        return Verdict(
+        return MemberVerdict(
             False,
             "behind",
             f"its newest commit is {device.newest_version}: it will be updated if {at} had not "
             "reached every member; otherwise it is an old copy, refused without --force",
         )
     if known.state is MemberState.SPARE:
-        return Verdict(False, "spare", f"commit {at} gives it no role; it has no data")
+        return MemberVerdict(False, "spare", f"commit {at} gives it no role; it has no data")
     if known.state is MemberState.RECOVERING:
         text = (
             f"commit {at} lists it as recovered up to sector {known.recovery_sectors}; not used "
             "for reads"
         )
-        return Verdict(False, "recovering", text)
+        return MemberVerdict(False, "recovering", text)
     return _judge_in_sync_member(device, known, newest, read_roles)
 
 
@@ -146,7 +150,7 @@ def _judge_in_sync_member(
     known: Member,
     newest: commits.RingCommit,
     read_roles: frozenset[int] | None,
-) -> Verdict:
+) -> MemberVerdict:
     one, at, state = device.superblock, newest.record.version, newest.array
     assert state is not None
     text = f"in sync by commit {at}"
@@ -155,19 +159,19 @@ def _judge_in_sync_member(
         why = (
             f"{text}, {unread if device.truncated_superblock is None else f'but {TRUNCATED_TEXT}'}"
         )
-        return Verdict(False, "damaged", why)
+        return MemberVerdict(False, "damaged", why)
     if read_roles is not None and known.role not in read_roles:
         done = state.resync_sectors
         upto = "except for dirty bitmap chunks" if done is None else f"up to sector {done}"
         why = f"{text}, but a resync is unfinished: equal {upto}; the rest will be copied to it"
-        return Verdict(False, "resyncing", why)
+        return MemberVerdict(False, "resyncing", why)
     if (one.term, one.seq) < device.newest_version:
         text += "; its superblock is older than its rings and will be rewritten"
-    return Verdict(True, "wins", text)
+    return MemberVerdict(True, "wins", text)
 
 
 def _outdated_errors(
-    members: Iterable[ScannedDevice], verdicts: dict[str, Verdict]
+    members: Iterable[ScannedDevice], verdicts: dict[str, MemberVerdict]
 ) -> Iterator[errors.MetadataError]:
     """Yield an error per outdated member. Advise a re-add unless an in-sync member is damaged."""
     damaged = any(verdict.word == "damaged" for verdict in verdicts.values())
@@ -209,16 +213,18 @@ def _absent_roles(array: ArrayMembers, top: sb.Superblock) -> Iterator[AbsentMem
             yield AbsentMember(None, role, "active")
 
 
-def _judge_without_superblock(device: ScannedDevice, top: sb.Superblock) -> Verdict:
+def _judge_without_superblock(device: ScannedDevice, top: sb.Superblock) -> MemberVerdict:
     if device.truncated_superblock is None:
-        return Verdict(False, "unknown", "its superblock cannot be read")
+        return MemberVerdict(False, "unknown", "its superblock cannot be read")
     newer = device.truncated_superblock.events > top.events + EVENT_MARGIN
-    return Verdict(
+    return MemberVerdict(
         False, "damaged", TRUNCATED_TEXT + ("; the remaining data is the newest" if newer else "")
     )
 
 
-def _judge_by_superblock(array: ArrayMembers, device: ScannedDevice, top: sb.Superblock) -> Verdict:
+def _judge_by_superblock(
+    array: ArrayMembers, device: ScannedDevice, top: sb.Superblock
+) -> MemberVerdict:
     one = device.superblock
     assert one is not None
     forks = [
@@ -228,25 +234,27 @@ def _judge_by_superblock(array: ArrayMembers, device: ScannedDevice, top: sb.Sup
     if forks and (device is array.freshest or (mine and mine[0] in forks)):
         other = forks[0].location.path if device is array.freshest else array.freshest.path
         text = f"this member and {other} mark each other as failed"
-        return Verdict(False, "forked", f"{text}; {forks[0].advice}")
+        return MemberVerdict(False, "forked", f"{text}; {forks[0].advice}")
     if mine:
         word = "behind" if one.events + EVENT_MARGIN < top.events else "out"
-        return Verdict(False, word, mine[0].what)
+        return MemberVerdict(False, word, mine[0].what)
     if one.role == sb.ROLE_JOURNAL:
-        return Verdict(False, "spare", "a write journal: it may hold writes that no member has yet")
+        return MemberVerdict(
+            False, "spare", "a write journal: it may hold writes that no member has yet"
+        )
     if one.role > sb.ROLE_MAX:
-        return Verdict(False, "spare", "it has no role, so no data")
+        return MemberVerdict(False, "spare", "it has no role, so no data")
     if one.feature_map & sb.FEATURE_RECOVERY:
         text = f"it is recovered up to sector {one.recovery_offset_sectors} of {one.size_sectors}"
-        return Verdict(False, "recovering", f"{text}; not used for reads")
+        return MemberVerdict(False, "recovering", f"{text}; not used for reads")
     if not top.in_sync and one.role not in _source_roles_by_superblock(array, top):
         text = (
             f"a resync is unfinished: equal up to sector {top.resync_offset_sectors}, the rest is"
         )
         if top.unclean:
             text = "equal if the array is in use; if its host crashed, blocks that may differ are"
-        return Verdict(False, "resyncing", f"{text} copied to it")
-    return Verdict(True, "wins", f"events {one.events} are the highest, or one behind")
+        return MemberVerdict(False, "resyncing", f"{text} copied to it")
+    return MemberVerdict(True, "wins", f"events {one.events} are the highest, or one behind")
 
 
 def _source_roles_by_superblock(array: ArrayMembers, top: sb.Superblock) -> frozenset[int]:

@@ -19,7 +19,7 @@ from mdcluster.metadata.scan import ArrayMembers, ScannedDevice, ScanResult
 from mdcluster.tools.inspection import commits
 from mdcluster.tools.inspection.bitmaps import read_slots
 from mdcluster.tools.inspection.report import (
-    Report,
+    InspectionReport,
     Section,
     absent_member_lines,
     absent_members_json,
@@ -34,7 +34,7 @@ _AREA_HEADER_END: Final = AREA_OFFSET_BYTES + HEADER_COPIES * HEADER_BYTES
 
 
 @dataclass(slots=True)
-class Findings:
+class MemberProblems:
     """One member's problems, grouped by the part of its metadata (a name in `METADATA_PARTS`)."""
 
     path: str
@@ -54,8 +54,8 @@ class Findings:
         return [problem for part in METADATA_PARTS for problem in self.by_part.get(part, ())]
 
 
-def verify(found: ScanResult) -> Report:
-    report = Report()
+def verify(found: ScanResult) -> InspectionReport:
+    report = InspectionReport()
     for device in found.ungrouped:
         findings = _scan_findings(device)
         report.problems += findings.problems
@@ -67,7 +67,7 @@ def verify(found: ScanResult) -> Report:
     return report
 
 
-def _verify_array(array: ArrayMembers, report: Report) -> None:
+def _verify_array(array: ArrayMembers, report: InspectionReport) -> None:
     newest, judged = commits.newest_commit(array), judge_members(array)
     members = {device.path: _member_findings(device) for device in array.all_members}
     for one in members.values():
@@ -96,7 +96,7 @@ def _newest_commit_line(newest: commits.RingCommit | None) -> Iterator[str]:
 
 def _array_json(
     array: ArrayMembers | None,
-    found: list[Findings],
+    found: list[MemberProblems],
     newest: commits.RingCommit | None = None,
     absent: tuple[AbsentMember, ...] = (),
 ) -> dict[str, object]:
@@ -112,8 +112,8 @@ def _array_json(
     }
 
 
-def _scan_findings(device: ScannedDevice) -> Findings:
-    findings = Findings(device.path)
+def _scan_findings(device: ScannedDevice) -> MemberProblems:
+    findings = MemberProblems(device.path)
     findings.add("device", [])
     if device.superblock is not None:
         findings.add("superblock", [])
@@ -134,7 +134,7 @@ def _metadata_part_of(problem: MetadataError) -> str:
     return "area" if at < _AREA_HEADER_END else "rings"
 
 
-def _member_findings(device: ScannedDevice) -> Findings:
+def _member_findings(device: ScannedDevice) -> MemberProblems:
     findings = _scan_findings(device)
     one, header = device.superblock, device.header
     if one is None:  # The scan has reported this, and most other checks need the superblock.

@@ -11,21 +11,21 @@ from mdcluster.tools.inspection.bitmaps import describe_possible_mismatch
 from mdcluster.tools.inspection.commits import RingCommit
 from mdcluster.tools.inspection.payload import committed_state, indented_lines
 from mdcluster.tools.inspection.report import (
-    Report,
+    InspectionReport,
     Section,
     absent_member_lines,
     array_title,
     format_optional,
     plain_member_note,
 )
-from mdcluster.tools.inspection.verdicts import Verdict, judge_members, problems_of
+from mdcluster.tools.inspection.verdicts import MemberVerdict, judge_members, problems_of
 from mdcluster.tools.mdadm.examine import ExaminedMember, examine_member
 
 
-def superblock_report(found: ScanResult) -> Report:
+def superblock_report(found: ScanResult) -> InspectionReport:
     """Report each member's superblock in mdadm's format, and the header of its cluster area.
     As in `--examine`, a wrong checksum or a truncated device does not hide the superblock."""
-    report = Report(problems=list(found.problems))
+    report = InspectionReport(problems=list(found.problems))
     for array in found.arrays:
         if not _has_guard_bit(array):  # Event counts reveal outdated members only in plain arrays.
             report.problems += array.outdated_errors
@@ -114,8 +114,8 @@ def _header_json(header: AreaHeader) -> dict[str, object]:
     }
 
 
-def checkpoint_report(found: ScanResult) -> Report:
-    report = Report(problems=problems_of(found))
+def checkpoint_report(found: ScanResult) -> InspectionReport:
+    report = InspectionReport(problems=problems_of(found))
     columns = ("MEMBER", "ROLE", "EVENTS", "TERM", "SEQ", "RESYNC", "RECOVERY", "UP TO DATE")
     for array in found.arrays:
         judged = judge_members(array)
@@ -183,7 +183,9 @@ def _resync_cell(superblock: Superblock, resync: str) -> str:
     return _format_progress(position, bitmap_covered_sectors(superblock))
 
 
-def _checkpoint_json(path: str, superblock: Superblock, verdict: Verdict) -> dict[str, object]:
+def _checkpoint_json(
+    path: str, superblock: Superblock, verdict: MemberVerdict
+) -> dict[str, object]:
     wanted = (
         *("device_uuid", "device_role", "role", "state", "events", "term", "seq", "guarded"),
         *("resync_offset_sectors", "recovery_offset_sectors", "component_size_sectors"),
@@ -193,9 +195,9 @@ def _checkpoint_json(path: str, superblock: Superblock, verdict: Verdict) -> dic
     return {"device": path} | {key: facts[key] for key in wanted} | judged
 
 
-def ring_report(found: ScanResult) -> Report:
+def ring_report(found: ScanResult) -> InspectionReport:
     """Report the commits in each commit ring, oldest first, and the newest state in full."""
-    report = Report(problems=list(found.problems))
+    report = InspectionReport(problems=list(found.problems))
     for device in found.all_devices:
         if device.header is None:
             report.sections += plain_member_note(device)
@@ -207,7 +209,9 @@ def ring_report(found: ScanResult) -> Report:
     return report
 
 
-def _ring_section(device: ScannedDevice, ring: Ring, header: AreaHeader, report: Report) -> Section:
+def _ring_section(
+    device: ScannedDevice, ring: Ring, header: AreaHeader, report: InspectionReport
+) -> Section:
     lines: list[str] = []
     rows = []
     last = [record for lane in LANE_NAMES if (record := ring.newest(lane))]

@@ -18,7 +18,7 @@ from mdcluster.metadata.scan import (
 )
 from mdcluster.metadata.superblock import BLOCK, md_uuid
 from mdcluster.tools.inspection.report import (
-    Report,
+    InspectionReport,
     Section,
     array_title,
     format_optional,
@@ -26,8 +26,8 @@ from mdcluster.tools.inspection.report import (
 )
 
 
-def voters_report(found: ScanResult) -> Report:
-    report = Report(problems=list(found.problems))
+def voters_report(found: ScanResult) -> InspectionReport:
+    report = InspectionReport(problems=list(found.problems))
     nonces = _read_nonces(found, report.problems)
     for array in found.arrays:
         headers = [device.header for device in array.all_members if device.header is not None]

@@ -7,7 +7,7 @@ from mdcluster.control.member_io import MemberIoData
 from mdcluster.formatting import plural
 
 
-class Latency(NamedTuple):
+class MemberLatency(NamedTuple):
     member: str
     node: str
     latency_ms: float | None  # the node's mean for this member, or None without I/O
@@ -19,7 +19,7 @@ class Latency(NamedTuple):
         return f"{self.node} {mean}{errors}"
 
 
-def latencies(before: MemberIoData, now: MemberIoData) -> Iterator[Latency]:
+def latencies(before: MemberIoData, now: MemberIoData) -> Iterator[MemberLatency]:
     earlier = {(node.node, one.member): one for node in before.nodes for one in node.members}
     for node in sorted(now.nodes):
         for one in node.members:
@@ -27,6 +27,6 @@ def latencies(before: MemberIoData, now: MemberIoData) -> Iterator[Latency]:
             requests, time_ms = one.requests, one.time_ms
             if old is not None and old.requests <= requests:  # A lower count means a counter reset.
                 requests, time_ms = requests - old.requests, max(time_ms - old.time_ms, 0)
-            yield Latency(
+            yield MemberLatency(
                 one.member, node.node, time_ms / requests if requests else None, one.errors
             )

@@ -24,7 +24,7 @@ from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.core.backoff import doubled
 from mdcluster.formatting import format_utc
 from mdcluster.tools.cli.command import Command
-from mdcluster.tools.live.latency import Latency, latencies
+from mdcluster.tools.live.latency import MemberLatency, latencies
 from mdcluster.tools.live.screen import Screen
 from mdcluster.tools.live.stream import STREAM_BEGUN, EventSubscription
 from mdcluster.tools.live.watch_view import WatchState, layout_screen, long_waits, snapshot_text
@@ -77,7 +77,7 @@ class _Watch:
         self._arrays: tuple[MdstatArray, ...] = ()
         self._node_count_by_array: dict[str, int] = {}
         self._io_counters = MemberIoData()
-        self._latencies: tuple[Latency, ...] = ()
+        self._latencies: tuple[MemberLatency, ...] = ()
         self._poll_error = ""
         self._retry_delay_s = FAST_POLL_S
         self._polled_at_s = -IDLE_POLL_S

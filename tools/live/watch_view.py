@@ -37,10 +37,10 @@ from mdcluster.control.status import ClusterStatus, NodeInfo
 from mdcluster.core.model.labels import sync_label
 from mdcluster.formatting import human_size_brief, plural
 from mdcluster.tools.layout import CommandLine
-from mdcluster.tools.live.latency import Latency
+from mdcluster.tools.live.latency import MemberLatency
 from mdcluster.tools.output import array_path, one_line
 from mdcluster.tools.render.advice import causes_by_heading
-from mdcluster.tools.render.causes import Cause, cause_lines
+from mdcluster.tools.render.causes import RootCause, cause_lines
 from mdcluster.tools.render.cluster import STATE_COLOURS, link_endpoints, node_state, shown_nodes
 from mdcluster.tools.render.history import describe_event, local_time
 
@@ -84,7 +84,7 @@ class WatchState(NamedTuple):
     events: tuple[EventLine, ...]  # newest first
     problem: str  # why the last poll failed, or ""
     now_s: float  # Unix time
-    latencies: tuple[Latency, ...] = ()
+    latencies: tuple[MemberLatency, ...] = ()
 
 
 class ScreenSection(NamedTuple):
@@ -290,13 +290,13 @@ def long_waits(waiting: Sequence[WaitInfo]) -> list[WaitInfo]:
     return [wait for wait in waiting if wait.since_ms >= MIN_WAIT_SHOWN_MS]
 
 
-def _cause_lines(cause: Cause, paths: Container[str]) -> Iterator[Text]:
+def _cause_lines(cause: RootCause, paths: Container[str]) -> Iterator[Text]:
     """Yield the lines of `--why`. A cure keeps its full paths, so that it can be typed."""
     root, *effects = (
         wait._replace(reason=_shorten(wait.reason, paths), since_ms=_round_age_ms(wait.since_ms))
         for wait in (cause.root, *cause.effects)
     )
-    what, *more = cause_lines(Cause(root, tuple(effects)))
+    what, *more = cause_lines(RootCause(root, tuple(effects)))
     yield Text(f"  {what}", "yellow")
     yield from (_CommandText(x) if isinstance(x, CommandLine) else Text(f"  {x}") for x in more)
 

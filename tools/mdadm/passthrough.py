@@ -16,7 +16,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.checks import ARRAY_ACTIONS, REFUSED_EXIT
 from mdcluster.tools.cli.command import Command, Step
-from mdcluster.tools.cli.options import Mode, OptionSupport
+from mdcluster.tools.cli.options import CliMode, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.output import Output
@@ -45,12 +45,12 @@ def pass_to_mdadm(command: Command, words: list[str], output: Output) -> int:
     A misc-mode command can mix local and cluster devices. In that case, run mdadm on the local
     devices, remove them from `command`, and return mdadm's exit code. Return 0 if mdadm is not run.
     """
-    if command.mode is Mode.CREATE:
+    if command.mode is CliMode.CREATE:
         _refuse_name_in_use(command.array)
         return 0
     if any(map(_is_mdcadm_option, (command.action, *command.options))):
         return 0
-    if command.mode is Mode.MISC and command.action not in _ALWAYS_MDADM_ACTIONS:
+    if command.mode is CliMode.MISC and command.action not in _ALWAYS_MDADM_ACTIONS:
         theirs = _steps_for_mdadm(command)
         if not theirs:
             return 0
@@ -129,13 +129,13 @@ def is_for_mdadm(command: Command) -> bool:
     """Return whether mdadm should run the command. Refuse a mix of local and cluster arrays."""
     if command.action in _ALWAYS_MDADM_ACTIONS:
         return True
-    if command.mode is Mode.INCREMENTAL:
+    if command.mode is CliMode.INCREMENTAL:
         return _may_pass_incremental(command)
-    if command.mode in (Mode.ASSEMBLE, Mode.BUILD):
+    if command.mode in (CliMode.ASSEMBLE, CliMode.BUILD):
         return _starts_local_array(command)
-    if command.mode in (Mode.MANAGE, Mode.GROW):
+    if command.mode in (CliMode.MANAGE, CliMode.GROW):
         return _targets_local_arrays(command, (command.array,), _device_paths(command))
-    return command.mode is Mode.MONITOR and _targets_local_arrays(
+    return command.mode is CliMode.MONITOR and _targets_local_arrays(
         command, command.named_devices, ()
     )
 
@@ -159,7 +159,7 @@ def _targets_local_arrays(
             f"{theirs[0]} is local to this host and {rest[0]} belongs to the cluster; use "
             "separate commands"
         )
-    if command.mode is not Mode.MONITOR:
+    if command.mode is not CliMode.MONITOR:
         members = [path for array in theirs for path in _member_paths(found[array])]
         _refuse_cluster_devices((*members, *devices))
     return True
@@ -173,11 +173,11 @@ def _starts_local_array(command: Command) -> bool:
     if _names_cluster_array(command.array, known):
         return False
     if devices:
-        if command.mode is Mode.ASSEMBLE and all(why_may_be_clustered(path) for path in devices):
+        if command.mode is CliMode.ASSEMBLE and all(why_may_be_clustered(path) for path in devices):
             return False  # The daemon will identify the array that these devices belong to.
         _refuse_cluster_devices(devices)
         return True
-    if known is None or command.mode is Mode.BUILD:
+    if known is None or command.mode is CliMode.BUILD:
         return False
     uuid, name = command.options.get("uuid"), command.options.get("name")
     if uuid is None and name is None:
@@ -299,10 +299,10 @@ def expand_short_names(command: Command) -> None:
     """Rewrite a name like "md5" to "/dev/md/md5" if the cluster has array "md5" but not "5"."""
 
     def is_array(step: Step) -> bool:
-        return command.mode is Mode.MONITOR or step.action in ARRAY_ACTIONS
+        return command.mode is CliMode.MONITOR or step.action in ARRAY_ACTIONS
 
     words = (command.array, *(step.device for step in command.steps if is_array(step)))
-    if command.mode is Mode.CREATE or not any(map(values.is_short_md_name, words)):
+    if command.mode is CliMode.CREATE or not any(map(values.is_short_md_name, words)):
         return
     known = _cluster_array_names(command) or frozenset()
 

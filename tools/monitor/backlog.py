@@ -7,8 +7,8 @@ from typing import Final
 from mdcluster.control.monitors import Channel, Coverage
 from mdcluster.tools.monitor.alerts import MAILED_EVENTS, Alert
 from mdcluster.tools.monitor.deliveries import Deliveries, SentElsewhere
-from mdcluster.tools.monitor.retries import Failure
-from mdcluster.tools.monitor.turns import LAG_MAX_MS, Ahead, Sighting, Turn
+from mdcluster.tools.monitor.retries import DeliveryFailure
+from mdcluster.tools.monitor.turns import LAG_MAX_MS, Ahead, ChangeWindow, DeliveryTurn
 
 ALERTS_MAX: Final = 4096
 _PROBLEM_MAX_CHARS: Final = 200
@@ -17,7 +17,7 @@ _PROBLEM_MAX_CHARS: Final = 200
 @dataclass(eq=False, slots=True)
 class Item:
     alert: Alert
-    seen: Sighting
+    seen: ChangeWindow
     attempts: int = 0
     retry_ms: int = 0
     is_repeat: bool = False  # this monitor has recently raised the same alert
@@ -35,7 +35,7 @@ class Backlog:
         self._problem = ""
         self._deliveries = Deliveries()
 
-    def add(self, alert: Alert, seen: Sighting) -> None:
+    def add(self, alert: Alert, seen: ChangeWindow) -> None:
         if len(self.held) + len(self._ready) >= ALERTS_MAX:
             del (self._ready or self.held)[0]
             self.disclaim(seen.end_ms)
@@ -51,8 +51,8 @@ class Backlog:
 
     def take_turns(self, ahead: Ahead, now_ms: int) -> None:
         turns = [(item, ahead.turn(item.seen, now_ms)) for item in self.held]
-        self._ready += (item for item, turn in turns if turn is Turn.SEND)
-        self.held = [item for item, turn in turns if turn is Turn.WAIT]
+        self._ready += (item for item, turn in turns if turn is DeliveryTurn.SEND)
+        self.held = [item for item, turn in turns if turn is DeliveryTurn.WAIT]
 
     def next_due(self, now_ms: int) -> Item | None:
         if self._ready:
@@ -66,7 +66,7 @@ class Backlog:
         if item.attempts or item.alert.event in MAILED_EVENTS:  # A program may skip the others.
             self._problem = ""
 
-    def on_failed(self, item: Item, failure: Failure, now_ms: int) -> int | None:
+    def on_failed(self, item: Item, failure: DeliveryFailure, now_ms: int) -> int | None:
         """Return the delay until the next attempt, or None if this was the last."""
         self._remove(item)
         self._problem = failure.text

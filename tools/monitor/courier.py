@@ -17,7 +17,7 @@ from mdcluster.tools.monitor.alerts import NO_WRITER_ALERT_MS, Alert, MonitorOpt
 from mdcluster.tools.monitor.backlog import Backlog
 from mdcluster.tools.monitor.deliveries import REPORTED_MAX, SentElsewhere
 from mdcluster.tools.monitor.delivery import AlertSender
-from mdcluster.tools.monitor.turns import LAG_MAX_MS, Ahead, Sighting, monitors_ahead
+from mdcluster.tools.monitor.turns import LAG_MAX_MS, Ahead, ChangeWindow, monitors_ahead
 
 REPORT_INTERVAL_S: Final = 5
 REPORT_VALID_MS: Final = 20_000
@@ -57,8 +57,8 @@ class Courier:
     ) -> None:
         """Queue the alerts, and deliver all that are due. `status` is None if the poll failed."""
         now_ms = boottime_ms()
-        self._add(alerts, Sighting(self._polled_ms, now_ms))
-        self._add(reminders, Sighting(None, now_ms))
+        self._add(alerts, ChangeWindow(self._polled_ms, now_ms))
+        self._add(reminders, ChangeWindow(None, now_ms))
         nodes: tuple[NodeMonitors, ...] = ()
         if status is None:
             for backlog in self._backlogs.values():
@@ -88,7 +88,7 @@ class Courier:
         has_held = any(backlog.held for backlog in self._backlogs.values())
         return has_held and (status.writer != status.node or is_new)
 
-    def _add(self, alerts: Iterable[Alert], seen: Sighting) -> None:
+    def _add(self, alerts: Iterable[Alert], seen: ChangeWindow) -> None:
         for alert in alerts:
             for channel in self._sender.enabled_channels(alert):
                 self._backlogs[channel].add(alert, seen)

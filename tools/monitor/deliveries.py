@@ -14,7 +14,7 @@ from typing import Final
 
 from mdcluster.control.monitors import Channel, Delivery, NodeMonitors
 from mdcluster.tools.monitor.alerts import Alert
-from mdcluster.tools.monitor.turns import Sighting
+from mdcluster.tools.monitor.turns import ChangeWindow
 
 RECENT_MS: Final = 60_000
 REPORTED_MAX: Final = 144
@@ -36,7 +36,7 @@ class Deliveries:
         self._raised_ms: dict[str, int] = {}
         self._sent: deque[tuple[str, int]] = deque(maxlen=REPORTED_MAX)
 
-    def on_raised(self, alert: Alert, seen: Sighting) -> bool:
+    def on_raised(self, alert: Alert, seen: ChangeWindow) -> bool:
         """Return whether the alert repeats a recent one, as with a disk that fails twice.
         A delivery by another monitor may then be that of the earlier alert."""
         key, oldest_ms = key_of(alert), seen.end_ms - RECENT_MS
@@ -46,7 +46,7 @@ class Deliveries:
         self._raised_ms[key] = seen.end_ms
         return is_repeat
 
-    def on_sent(self, alert: Alert, seen: Sighting) -> None:
+    def on_sent(self, alert: Alert, seen: ChangeWindow) -> None:
         self._sent.append((key_of(alert), seen.end_ms))
 
     def report(self, now_ms: int, limit: int) -> tuple[Delivery, ...]:
@@ -70,7 +70,7 @@ class SentElsewhere:
         )
         self._last_seen_ms = {key: seen_ms for seen_ms, key in sorted(found)}
 
-    def includes(self, alert: Alert, seen: Sighting) -> bool:
+    def includes(self, alert: Alert, seen: ChangeWindow) -> bool:
         if not self._last_seen_ms or (seen_ms := self._last_seen_ms.get(key_of(alert))) is None:
             return False
         return seen_ms >= (seen.start_ms or seen.end_ms) - _SKEW_MS

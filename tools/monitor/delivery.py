@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from mdcluster.control.monitors import Channel
 from mdcluster.formatting import format_utc
 from mdcluster.tools.monitor.alerts import MAILED_EVENTS, Alert
-from mdcluster.tools.monitor.retries import Failure, exit_failure
+from mdcluster.tools.monitor.retries import DeliveryFailure, exit_failure
 from mdcluster.tools.output import PROGRAM_NAME, Output, one_line
 
 SENDMAIL: Final = ("/usr/sbin/sendmail", "-t")
@@ -98,7 +98,7 @@ class AlertSender:
             f"The arrays of the cluster at this time:\n\n{self._get_mdstat_text()}"
         )
 
-    def deliver(self, channel: Channel, alert: Alert) -> Failure | None:
+    def deliver(self, channel: Channel, alert: Alert) -> DeliveryFailure | None:
         if channel is Channel.SYSLOG:
             syslog.syslog(_SYSLOG_PRIORITY[alert.severity], alert_text(alert))
             return None
@@ -118,10 +118,12 @@ class AlertSender:
                 start_new_session=True,
             )
         except subprocess.TimeoutExpired:
-            return Failure(f"{words[0]} was killed: it took longer than {PROGRAM_TIMEOUT_S:g} s")
+            return DeliveryFailure(
+                f"{words[0]} was killed: it took longer than {PROGRAM_TIMEOUT_S:g} s"
+            )
         except (OSError, ValueError) as error:  # A NUL byte from mdadm.conf raises ValueError.
             why = error.strerror if isinstance(error, OSError) else error
-            return Failure(f"cannot run {words[0]}: {why}")
+            return DeliveryFailure(f"cannot run {words[0]}: {why}")
         code = done.returncode
         failure = exit_failure(
             channel, alert.event, words[0], code, retry_on_error=self._retry_on_error

@@ -14,7 +14,7 @@ ATTEMPTS_IN_DOUBT_MAX: Final = 3
 _CANNOT_EXECUTE_CODES: Final = (126, 127)  # as a shell reports it
 
 
-class Failure(NamedTuple):
+class DeliveryFailure(NamedTuple):
     text: str
     attempts_max: int = ATTEMPTS_MAX
 
@@ -26,18 +26,18 @@ class Failure(NamedTuple):
 
 def exit_failure(
     channel: Channel, event: str, program: str, code: int, *, retry_on_error: bool
-) -> Failure | None:
+) -> DeliveryFailure | None:
     """Interpret an exit code. mdadm ignores that of a PROGRAM, so many return an error after they
     have done their work. Such a code counts only on request, and earns a fault few retries."""
     if code == 0:
         return None
     if code < 0:
-        return Failure(f"{program} was killed by signal {-code}")
+        return DeliveryFailure(f"{program} was killed by signal {-code}")
     text = f"{program} failed with exit code {code}"
     if channel is Channel.MAIL or code == os.EX_TEMPFAIL:
-        return Failure(text)
+        return DeliveryFailure(text)
     if not retry_on_error:
         return None
     if code in _CANNOT_EXECUTE_CODES:
-        return Failure(text)
-    return Failure(text, ATTEMPTS_IN_DOUBT_MAX) if event in MAILED_EVENTS else None
+        return DeliveryFailure(text)
+    return DeliveryFailure(text, ATTEMPTS_IN_DOUBT_MAX) if event in MAILED_EVENTS else None

@@ -25,27 +25,27 @@ BUSY_WAIT_MS: Final = 300_000
 """The wait for each monitor that keeps reporting, but has not come to the alert."""
 
 
-class Turn(Enum):
+class DeliveryTurn(Enum):
     SEND = auto()
     WAIT = auto()
     DROP = auto()
 
 
-class Sighting(NamedTuple):
+class ChangeWindow(NamedTuple):
     """The polls between which a change happened. An alert about a lasting state has no start."""
 
     start_ms: int | None
     end_ms: int
 
 
-class Peer(NamedTuple):
+class PeerMonitor(NamedTuple):
     """Another monitor's `Coverage`, on this host's clock."""
 
     start_ms: int
     end_ms: int
     is_failing: bool
 
-    def can_cover(self, seen: Sighting) -> bool:
+    def can_cover(self, seen: ChangeWindow) -> bool:
         # Each monitor reports a lasting state at its own times, so the period says nothing of it.
         return not self.is_failing if seen.start_ms is None else self.start_ms <= seen.start_ms
 
@@ -53,15 +53,15 @@ class Peer(NamedTuple):
 class Ahead(NamedTuple):
     """The monitors that are ahead of this one in a channel's line."""
 
-    peers: tuple[Peer, ...] = ()
+    peers: tuple[PeerMonitor, ...] = ()
     is_complete: bool = False
 
-    def turn(self, seen: Sighting, now_ms: int) -> Turn:
+    def turn(self, seen: ChangeWindow, now_ms: int) -> DeliveryTurn:
         able = [peer for peer in self.peers if peer.can_cover(seen)]
         if any(peer.end_ms >= seen.end_ms + LAG_MAX_MS for peer in able):
-            return Turn.DROP
+            return DeliveryTurn.DROP
         wait_ms = len(able) * BUSY_WAIT_MS + (0 if self.is_complete else UNKNOWN_WAIT_MS)
-        return Turn.WAIT if now_ms - seen.end_ms < wait_ms else Turn.SEND
+        return DeliveryTurn.WAIT if now_ms - seen.end_ms < wait_ms else DeliveryTurn.SEND
 
 
 def monitors_ahead(
@@ -71,7 +71,7 @@ def monitors_ahead(
     line = sorted(names, key=lambda name: (name != status.writer, name))
     ahead, reports = line[: line.index(status.node)], dict(nodes)
     peers = tuple(
-        Peer(
+        PeerMonitor(
             now_ms - report.age_ms - covered.start_age_ms,
             now_ms - report.age_ms - covered.end_age_ms,
             bool(covered.problem),

@@ -7,7 +7,7 @@ from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.status import ClusterStatus
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.tools.render.causes import Cause, group_by_cause
+from mdcluster.tools.render.causes import RootCause, group_by_cause
 
 _ROOT_CAUSES: Final = (WaitCause.HUNG, WaitCause.REFUSED, WaitCause.WRITER)
 """The causes that explain most others. A refused connection can be why there is no writer."""
@@ -30,12 +30,14 @@ def in_order_of_action(waits: Iterable[WaitInfo], *, has_writer: bool) -> list[W
     ]
 
 
-def causes_by_heading(status: ClusterStatus, waiting: Iterable[WaitInfo]) -> dict[str, list[Cause]]:
+def causes_by_heading(
+    status: ClusterStatus, waiting: Iterable[WaitInfo]
+) -> dict[str, list[RootCause]]:
     """Group `waiting` and the cluster's problems. The heading of the first cause comes first."""
     keys, has_writer = {wait.key for wait in status.waiting}, bool(status.writer)
     problems = (wait for wait in status.problems if wait.key not in keys)
     waits = in_order_of_action((*waiting, *problems), has_writer=has_writer)
-    found: dict[str, list[Cause]] = {}
+    found: dict[str, list[RootCause]] = {}
     for cause in group_by_cause(waits, has_writer=has_writer):
         found.setdefault("Waiting" if cause.root.key in keys else "Problems", []).append(cause)
     return found

@@ -23,12 +23,12 @@ _WAITS_FOR_WRITER: Final = (
 )
 
 
-class Cause(NamedTuple):
+class RootCause(NamedTuple):
     root: WaitInfo  # the wait to act on
     effects: tuple[WaitInfo, ...] = ()  # the waits that end with it
 
 
-def group_by_cause(waits: Sequence[WaitInfo], *, has_writer: bool) -> list[Cause]:
+def group_by_cause(waits: Sequence[WaitInfo], *, has_writer: bool) -> list[RootCause]:
     """Return one entry per cause, in the order of `waits`. Each wait is in exactly one entry."""
     silent = {wait.by[0] for wait in waits if _is_silence(wait)}
     no_writer = next((w for w in waits if w.cause == WaitCause.WRITER and not has_writer), None)
@@ -54,7 +54,7 @@ def group_by_cause(waits: Sequence[WaitInfo], *, has_writer: bool) -> list[Cause
     for wait in waits:
         groups[key_of(wait)].append(wait)
     ranked = (sorted(group, key=_rank) for group in groups.values())
-    return [Cause(root, tuple(effects)) for root, *effects in ranked]
+    return [RootCause(root, tuple(effects)) for root, *effects in ranked]
 
 
 def _is_silence(wait: WaitInfo) -> bool:
@@ -71,7 +71,7 @@ def _is_uuid(word: str) -> bool:
     return len(word) == _UUID_CHARS and is_member_id(word)
 
 
-def cause_lines(cause: Cause, width: int = 0) -> Iterator[str]:
+def cause_lines(cause: RootCause, width: int = 0) -> Iterator[str]:
     """Yield the cause, then its age and how it ends, then what it affects. `width` wraps them."""
     root, effects = cause
     is_about_node = _is_silence(root)

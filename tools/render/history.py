@@ -15,12 +15,12 @@ PAGES_MAX: Final = 64
 ENTRY_NUMBER_MAX: Final = 1 << 53
 
 
-class History(NamedTuple):
+class HistoryListing(NamedTuple):
     dropped: int  # the number of older entries that the daemon has discarded
     entries: tuple[HistoryEntry, ...]
 
 
-def fetch(client: Client) -> History:
+def fetch(client: Client) -> HistoryListing:
     entries: list[HistoryEntry] = []
     first = 0
     for _ in range(PAGES_MAX):
@@ -30,7 +30,7 @@ def fetch(client: Client) -> History:
         entries += (entry for entry in page.entries if entry.number > after)
         if not page.entries or entries[-1].number >= page.last:
             break
-    return History(max(first - 1, 0), tuple(entries))
+    return HistoryListing(max(first - 1, 0), tuple(entries))
 
 
 def fetch_latest(client: Client, count: int) -> tuple[HistoryEntry, ...]:
@@ -38,14 +38,14 @@ def fetch_latest(client: Client, count: int) -> tuple[HistoryEntry, ...]:
     return client.query(Verb.HISTORY, HistoryArgs(max(last - count, 0)), HistoryData).entries
 
 
-def filter_by_arrays(history: History, arrays: tuple[str, ...]) -> History:
+def filter_by_arrays(history: HistoryListing, arrays: tuple[str, ...]) -> HistoryListing:
     """Keep only the entries about `arrays` (names or UUIDs). The arrays need not exist any more."""
     wanted = {name.lower() for name in arrays} | set(arrays)
     found = (e for e in history.entries if e.array in wanted or e.array_uuid in wanted)
     return history._replace(entries=tuple(found))
 
 
-def history_text(history: History) -> str:
+def history_text(history: HistoryListing) -> str:
     lines = []
     if history.dropped:
         lines.append(f"({history.dropped} older entries are no longer kept)")

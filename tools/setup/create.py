@@ -10,7 +10,7 @@ from dataclasses import replace
 from mdcluster.config import short_timings
 from mdcluster.config.clusterips import NodeLine, render_line
 from mdcluster.config.settings import Settings
-from mdcluster.control.provision import ConfigFile, DiskInfo, Op, SetupError
+from mdcluster.control.provision import ConfigFile, DiskInfo, ProvisionOp, SetupError
 from mdcluster.tools.setup import choices, files, steps
 from mdcluster.tools.setup.choices import SharedDisk
 from mdcluster.tools.setup.cures import add_cures
@@ -112,7 +112,9 @@ def _steps(
     settings = files.parse_planned_settings(text)
 
     def write_clusterips() -> None:
-        nodes = _with_public_keys(lines, run_on_all(hosts, lambda host: host.call(Op.KEYGEN)))
+        nodes = _with_public_keys(
+            lines, run_on_all(hosts, lambda host: host.call(ProvisionOp.KEYGEN))
+        )
         whole = _CLUSTERIPS_HEADER + "".join(f"{render_line(node)}\n" for node in nodes.values())
         if files.nodes_of(whole) != nodes:
             raise SetupError("two hosts have the same key; empty the clone's /var/lib/mdcluster")
@@ -127,8 +129,8 @@ def _steps(
                 steps.write_settings(host, text)
 
     def start() -> None:
-        run_on_all(hosts, lambda host: host.call(Op.CHECK))
-        run_on_all(hosts, lambda host: host.call(Op.START))
+        run_on_all(hosts, lambda host: host.call(ProvisionOp.CHECK))
+        run_on_all(hosts, lambda host: host.call(ProvisionOp.START))
         run_on_all(
             [host for host in hosts if host.survey.running], lambda x: x.run_mdcadm("--reload")
         )
@@ -209,7 +211,7 @@ def _disk_at_path(host: HostSession, path: str) -> DiskInfo:
 
 
 def _format_witness(hosts: Sequence[HostSession], path: str) -> None:
-    hosts[0].call(Op.INIT_WITNESS, path=path)
+    hosts[0].call(ProvisionOp.INIT_WITNESS, path=path)
     _check_witness_disk(hosts, path, is_new=False)  # Every host must see the formatted disk.
 
 

@@ -7,29 +7,43 @@ from typing import NamedTuple
 
 from mdcluster.config.short_timings import has_short_timings
 from mdcluster.control.json_records import from_json
-from mdcluster.control.provision import ConfigFile, Op
-from mdcluster.control.remedies import MULTIPATH_TIMEOUT_S, TRANSPORT_TIMEOUT_S, Offers, Remedy
+from mdcluster.control.provision import ConfigFile, ProvisionOp
+from mdcluster.control.remedies import MULTIPATH_TIMEOUT_S, TRANSPORT_TIMEOUT_S, HostRemedy, Offers
 from mdcluster.tools.setup import files, steps
 from mdcluster.tools.setup.hosts import HostSession, run_on_all
 from mdcluster.tools.setup.request import TomlTable
 from mdcluster.tools.setup.steps import SetupPlan, SetupStep
 
 _TEXTS = {
-    Remedy.CACHE: "switch off the volatile write caches, so that a power cut corrupts no file "
-    "system; writes may become slower",
-    Remedy.TRANSPORT: f"fail I/O to a lost target after {TRANSPORT_TIMEOUT_S} s, so that the "
-    "mirror takes over, and let NVMe reconnect for ever; this also applies to the target's other "
-    "disks, even a root disk",
-    Remedy.PATH_TIMEOUT: f"set multipath's fast_io_fail_tmo to {MULTIPATH_TIMEOUT_S} s, so that "
-    "the mirror takes over from a dead box; this applies to all maps of the host",
-    Remedy.QUEUEING: "set no_path_retry to fail for the listed multipath maps, so that the mirror "
-    "takes over from a dead box; multipathd rereads all its files",
-    Remedy.GATE_TIMEOUT: "set dm_multipath.queue_if_no_path_timeout_secs to 0, so that error gates "
-    "hold I/O without a daemon; this applies to all maps of the host",
-    Remedy.PANIC: "set kernel.panic_on_warn to 0, so that an error gate's harmless warning does "
-    "not crash the host",
-    Remedy.COMMAND_TIMEOUT: "lower the disks' command timeout to device_timeout_ms, as the short "
-    "timings require; a command that the storage answers more slowly is aborted",
+    HostRemedy.CACHE: (
+        "switch off the volatile write caches, so that a power cut corrupts no file system; "
+        "writes may become slower"
+    ),
+    HostRemedy.TRANSPORT: (
+        f"fail I/O to a lost target after {TRANSPORT_TIMEOUT_S} s, so that the mirror takes over, "
+        "and let NVMe reconnect for ever; this also applies to the target's other disks, even a "
+        "root disk"
+    ),
+    HostRemedy.PATH_TIMEOUT: (
+        f"set multipath's fast_io_fail_tmo to {MULTIPATH_TIMEOUT_S} s, so that the mirror takes "
+        "over from a dead box; this applies to all maps of the host"
+    ),
+    HostRemedy.QUEUEING: (
+        "set no_path_retry to fail for the listed multipath maps, so that the mirror takes over "
+        "from a dead box; multipathd rereads all its files"
+    ),
+    HostRemedy.GATE_TIMEOUT: (
+        "set dm_multipath.queue_if_no_path_timeout_secs to 0, so that error gates hold I/O "
+        "without a daemon; this applies to all maps of the host"
+    ),
+    HostRemedy.PANIC: (
+        "set kernel.panic_on_warn to 0, so that an error gate's harmless warning does not crash "
+        "the host"
+    ),
+    HostRemedy.COMMAND_TIMEOUT: (
+        "lower the disks' command timeout to device_timeout_ms, as the short timings require; a "
+        "command that the storage answers more slowly is aborted"
+    ),
 }
 
 
@@ -40,7 +54,9 @@ class _Cure(NamedTuple):
 
 
 def offers_of(host: HostSession, settings: str, wwids: Sequence[str] = ()) -> Offers:
-    return from_json(Offers, host.call(Op.OFFERS, settings=settings, wwids=wwids), host.name)
+    return from_json(
+        Offers, host.call(ProvisionOp.OFFERS, settings=settings, wwids=wwids), host.name
+    )
 
 
 def add_cures(
@@ -65,11 +81,11 @@ def add_cures(
 
 
 def _host_cures(found: Mapping[HostSession, Offers]) -> Iterator[_Cure]:
-    def accept(remedy: Remedy, host: HostSession) -> None:
+    def accept(remedy: HostRemedy, host: HostSession) -> None:
         if shown := [one.file for one in found[host].offers if one.remedy is remedy]:
-            host.call(Op.ACCEPT, wwids=found[host].wwids, files=shown)
+            host.call(ProvisionOp.ACCEPT, wwids=found[host].wwids, files=shown)
 
-    for remedy in Remedy:
+    for remedy in HostRemedy:
         places = [
             ": ".join(filter(None, (host.name, one.member, one.file)))
             for host, offers in found.items()
@@ -78,7 +94,9 @@ def _host_cures(found: Mapping[HostSession, Offers]) -> Iterator[_Cure]:
         ]
         if places:
             run = partial(run_on_all, list(found), partial(accept, remedy))
-            yield _Cure(SetupStep(_TEXTS[remedy], run), places, remedy is Remedy.COMMAND_TIMEOUT)
+            yield _Cure(
+                SetupStep(_TEXTS[remedy], run), places, remedy is HostRemedy.COMMAND_TIMEOUT
+            )
 
 
 def _settings_cures(texts: Mapping[HostSession, str], timeout_ms: int) -> Iterator[_Cure]:

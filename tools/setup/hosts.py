@@ -19,7 +19,7 @@ from mdcluster.control.provision import (
     ConfigFile,
     DiskInfo,
     HostSurvey,
-    Op,
+    ProvisionOp,
     SetupError,
 )
 from mdcluster.control.status import ClusterStatus
@@ -59,8 +59,8 @@ class HostSession:
 
     def open(self) -> None:
         self._read_greeting()
-        self.survey = from_json(HostSurvey, self.call(Op.SURVEY), self.name)
-        self.config_texts = {file: self.call(Op.READ, file=file) for file in ConfigFile}
+        self.survey = from_json(HostSurvey, self.call(ProvisionOp.SURVEY), self.name)
+        self.config_texts = {file: self.call(ProvisionOp.READ, file=file) for file in ConfigFile}
 
     def _read_greeting(self) -> None:
         assert self._process.stdout is not None
@@ -85,7 +85,7 @@ class HostSession:
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(2)
 
-    def call(self, op: Op, **args: object) -> Any:
+    def call(self, op: ProvisionOp, **args: object) -> Any:
         assert self._process.stdin is not None and self._process.stdout is not None
         try:
             self._process.stdin.write(json.dumps({"op": op, "args": args}).encode() + b"\n")
@@ -100,21 +100,26 @@ class HostSession:
     def write(self, file: ConfigFile, text: str, *, private: bool = False) -> None:
         if text != self.config_texts[file]:
             self.call(
-                Op.WRITE, file=file, text=text, expected=self.config_texts[file], private=private
+                ProvisionOp.WRITE,
+                file=file,
+                text=text,
+                expected=self.config_texts[file],
+                private=private,
             )
             self.config_texts[file] = text
 
     def disks(self, *patterns: str) -> list[DiskInfo]:
         return [
-            from_json(DiskInfo, one, self.name) for one in self.call(Op.DISKS, patterns=patterns)
+            from_json(DiskInfo, one, self.name)
+            for one in self.call(ProvisionOp.DISKS, patterns=patterns)
         ]
 
     def status(self) -> ClusterStatus | None:
-        raw = self.call(Op.STATUS)
+        raw = self.call(ProvisionOp.STATUS)
         return raw and from_json(ClusterStatus, raw, self.name, strict=False)
 
     def run_mdcadm(self, *words: str, codes: Sequence[int] = (0,)) -> str:
-        done = CommandResult(**self.call(Op.MDCADM, words=words))
+        done = CommandResult(**self.call(ProvisionOp.MDCADM, words=words))
         if done.code not in codes:
             raise SetupError(f"{self.name}: {done.err.strip().removeprefix('mdcadm: ')}")
         return done.out

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 
 from mdcluster.config.clusterips import NodeLine, did_you_mean, render_line
-from mdcluster.control.provision import ConfigFile, Op, SetupError
+from mdcluster.control.provision import ConfigFile, ProvisionOp, SetupError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.core.model.cures import mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Refusal
@@ -52,12 +52,12 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
     def write_new() -> None:
         # Write mdcluster.toml first: it names the state directory, where the new key is stored.
         steps.write_settings(new, text)
-        own = replace(line, keys=(new.call(Op.KEYGEN),) if keyed else ())
+        own = replace(line, keys=(new.call(ProvisionOp.KEYGEN),) if keyed else ())
         whole = files.with_node(local.config_texts[ConfigFile.CLUSTERIPS], own)
         if files.nodes_of(whole) is None:
             raise SetupError(f"{new.name} has another node's key; empty its /var/lib/mdcluster")
         new.write(ConfigFile.CLUSTERIPS, whole)
-        new.call(Op.CHECK)
+        new.call(ProvisionOp.CHECK)
 
     def write_members(host: HostSession) -> None:
         own = _listed_nodes(new)[line.name]
@@ -75,7 +75,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
             f"add {new.name} to the other nodes' files", lambda: run_on_all(members, write_members)
         ),
         SetupStep("reload the other nodes", lambda: steps.reload_all(members)),
-        steps.step_on_all(f"enable and start the services on {new.name}", [new], Op.START),
+        steps.step_on_all(f"enable and start the services on {new.name}", [new], ProvisionOp.START),
         steps.wait_for_join_step([*members, new], settings),
     ]
     made.sections["New node"] = [render_line(line)]
@@ -174,7 +174,7 @@ def _removal_steps(
         if status and status.writer == name:
             successor = next(x for x in members if not _listed_nodes(x)[x.name].spectator)
             successor.run_mdcadm("--transfer", successor.name)
-        for array in members[0].call(Op.ARRAYS_OF, node=name):
+        for array in members[0].call(ProvisionOp.ARRAYS_OF, node=name):
             host.run_mdcadm("--stop", "--local", f"/dev/md/{array}")
 
     def edit(host: HostSession) -> None:
@@ -193,7 +193,7 @@ def _removal_steps(
         return all(node.name != name for node in status.nodes)
 
     text = f"stop and disable the services on {name}"
-    stop = [steps.step_on_all(text, [leaver], Op.STOP)] if leaver else []
+    stop = [steps.step_on_all(text, [leaver], ProvisionOp.STOP)] if leaver else []
     if leaver and leaver.survey.running:
         text = f"move the writer role, and stop the arrays on {name}"
         yield SetupStep(text, partial(stop_arrays, leaver))
@@ -210,7 +210,7 @@ def _removal_steps(
 
 def _refuse_if_running_arrays(member: HostSession, name: str) -> None:
     """Refuse to remove a node that still runs an array, since it could no longer be fenced."""
-    if arrays := member.call(Op.ARRAYS_OF, node=name):
+    if arrays := member.call(ProvisionOp.ARRAYS_OF, node=name):
         raise SetupError(
             f"{name} may still write to {', '.join(arrays)}; start its daemon, or wait until it is "
             "fenced (see mdcadm --why), then run this command again"

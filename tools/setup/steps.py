@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from mdcluster.config.clusterips import ClusterFile, NodeLine, parse_cluster_file
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
-from mdcluster.control.provision import ConfigFile, Op, SetupError
+from mdcluster.control.provision import ConfigFile, ProvisionOp, SetupError
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.daemon.checks.sites import site_warnings
 from mdcluster.tools.setup import files
@@ -36,7 +36,9 @@ class SetupPlan:
     required_cures: list[SetupStep] = field(default_factory=list)  # those that short timings need
 
 
-def step_on_all(text: str, hosts: Sequence[HostSession], op: Op, **args: object) -> SetupStep:
+def step_on_all(
+    text: str, hosts: Sequence[HostSession], op: ProvisionOp, **args: object
+) -> SetupStep:
     return SetupStep(text, lambda: run_on_all(hosts, lambda host: host.call(op, **args)))
 
 
@@ -77,14 +79,16 @@ def host_test_steps(
     def try_network() -> None:
         for host, line in idle:
             address = {"host": line.addresses[0].host, "port": line.addresses[0].port}
-            host.call(Op.LISTEN, **address)
+            host.call(ProvisionOp.LISTEN, **address)
             peers = [one for one in everyone if one is not host]
-            step_on_all("", peers, Op.CONNECT, **address).run()
+            step_on_all("", peers, ProvisionOp.CONNECT, **address).run()
 
     if idle:
         yield SetupStep("test the network", try_network)
     if idle and settings.driver.kind == "kernel":
-        yield step_on_all("run the kernel self-test", [host for host, _ in idle], Op.SELF_TEST)
+        yield step_on_all(
+            "run the kernel self-test", [host for host, _ in idle], ProvisionOp.SELF_TEST
+        )
 
 
 def prepare_watchdog(settings: Settings, hosts: Sequence[HostSession]) -> Iterator[SetupStep]:
@@ -101,7 +105,7 @@ def prepare_watchdog(settings: Settings, hosts: Sequence[HostSession]) -> Iterat
             f"prepare {device}: load softdog if needed, turn off RebootWatchdogSec, and mask "
             "sleep.target"
         )
-        yield step_on_all(text, hosts, Op.PREPARE_WATCHDOG, device=str(device))
+        yield step_on_all(text, hosts, ProvisionOp.PREPARE_WATCHDOG, device=str(device))
 
 
 def configuration_warnings(
@@ -111,7 +115,9 @@ def configuration_warnings(
     yield from site_warnings(settings, ClusterFile(tuple(nodes)))
     if (agent := settings.fence.agent) is not None:
         path = str(agent.command)
-        if lacking := [x.name for x in new_hosts if not x.call(Op.IS_EXECUTABLE, path=path)]:
+        if lacking := [
+            x.name for x in new_hosts if not x.call(ProvisionOp.IS_EXECUTABLE, path=path)
+        ]:
             yield f"{', '.join(lacking)} cannot run the fence agent {path}; install it there"
 
 

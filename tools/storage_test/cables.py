@@ -11,8 +11,8 @@ from mdcluster.control.client import Client
 from mdcluster.control.storage_test import (
     PAUSE_MIN_MS,
     LoadStatus,
-    Op,
     StorageTestError,
+    StorageTestOp,
     scratch_array_name,
 )
 from mdcluster.control.verbs import MemberArgs, Verb
@@ -22,8 +22,8 @@ from mdcluster.tools.output import duration
 from mdcluster.tools.storage_test.nodes import Nodes
 from mdcluster.tools.storage_test.report import (
     MemberChange,
-    Report,
-    Topic,
+    ReportTopic,
+    StorageTestReport,
     Writes,
     change_text,
     pause_text,
@@ -37,7 +37,11 @@ SETTLE_S: Final = 120
 
 class CableTest:
     def __init__(
-        self, nodes: Nodes, report: Report, client: Client, progress: Callable[[str], None]
+        self,
+        nodes: Nodes,
+        report: StorageTestReport,
+        client: Client,
+        progress: Callable[[str], None],
     ) -> None:
         self._nodes, self._report, self._client, self._progress = nodes, report, client, progress
         self._luns: dict[str, int] = {}  # by the member's UUID
@@ -48,7 +52,7 @@ class CableTest:
     def run(self, duration_s: int) -> None:
         self._progress(f"creating the array {scratch_array_name(self._nodes.run)}")
         self._create_array()
-        self._nodes.ask_all(Op.START_LOAD, duration_s=duration_s)
+        self._nodes.ask_all(StorageTestOp.START_LOAD, duration_s=duration_s)
         self._progress(f"writing for {duration_s} s: pull storage cables now, one at a time")
         self._watch(duration_s)
         self._progress("verifying the writes on each LUN")
@@ -56,14 +60,14 @@ class CableTest:
         pauses_ms = [pause.length_ms for load in self._loads.values() for pause in load.pauses]
         longest = duration(max(pauses_ms)) if pauses_ms else f"under {duration(PAUSE_MIN_MS)}"
         success = f"no write was lost; the longest pause was {longest}"
-        self._report.judge(Topic.CABLES, "", problems, success)
+        self._report.judge(ReportTopic.CABLES, "", problems, success)
 
     def _create_array(self) -> None:
         nodes = self._nodes
-        nodes.each(lambda node: nodes.ask(node, Op.END), nodes.spectators)
+        nodes.each(lambda node: nodes.ask(node, StorageTestOp.END), nodes.spectators)
         for lun in self._states:
-            nodes.ask_all(Op.HAND_OVER, lun=lun)
-        nodes.ask(nodes.origin, Op.CREATE_ARRAY)
+            nodes.ask_all(StorageTestOp.HAND_OVER, lun=lun)
+        nodes.ask(nodes.origin, StorageTestOp.CREATE_ARRAY)
         end_s = time.monotonic() + SETTLE_S
         while True:
             detail = queries.detail(self._client, nodes.run)
@@ -89,7 +93,7 @@ class CableTest:
                 self._re_add_failed_members()
 
     def _poll_loads(self) -> None:
-        for node, load in self._nodes.get_all(LoadStatus, Op.POLL_LOAD).items():
+        for node, load in self._nodes.get_all(LoadStatus, StorageTestOp.POLL_LOAD).items():
             for pause in load.pauses[len(self._loads[node].pauses) :]:
                 self._progress(pause_text(node, pause))
             self._loads[node] = load
@@ -143,6 +147,8 @@ class CableTest:
                 continue
             for slot, (node, load) in enumerate(self._loads.items()):
                 reader, total = nodes.after(slot), load.kept_blocks
-                if lost := nodes.ask(reader, Op.COUNT_LOST, lun=lun, slot=slot, total=total):
+                if lost := nodes.ask(
+                    reader, StorageTestOp.COUNT_LOST, lun=lun, slot=slot, total=total
+                ):
                     writes[node] = writes[node]._replace(lost=writes[node].lost + lost)
                     yield f"{device} has lost {lost} acknowledged writes of {node}; do not use it"

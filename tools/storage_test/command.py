@@ -11,10 +11,10 @@ from mdcluster.control.storage_test import (
     AREA_MIB,
     LUNS_MAX,
     HostInfo,
-    Op,
-    Step,
     StorageTestError,
-    Target,
+    StorageTestOp,
+    StorageTestStep,
+    TargetLun,
 )
 from mdcluster.control.verbs import StorageTestArgs, Verb
 from mdcluster.errors import MdclusterError
@@ -26,28 +26,38 @@ from mdcluster.tools.output import Output
 from mdcluster.tools.storage_test.cables import CableTest
 from mdcluster.tools.storage_test.checks import LunChecks
 from mdcluster.tools.storage_test.nodes import Nodes
-from mdcluster.tools.storage_test.report import LunReport, Report, Topic, Verdict, report_text
+from mdcluster.tools.storage_test.report import (
+    LunReport,
+    ReportTopic,
+    StorageTestReport,
+    StorageVerdict,
+    report_text,
+)
 
-_EXIT_CODES: Final = {Verdict.PASSED: 0, Verdict.FAILED: 1, Verdict.INTERRUPTED: 130}
+_EXIT_CODES: Final = {
+    StorageVerdict.PASSED: 0,
+    StorageVerdict.FAILED: 1,
+    StorageVerdict.INTERRUPTED: 130,
+}
 
 
 def run(command: Command, client: Client, output: Output) -> int:
     if len(command.devices) > LUNS_MAX:
         raise values.UsageError(f"--test-storage takes at most {LUNS_MAX} devices at a time")
     duration_s = _duration_s(command)
-    nodes, report = _nodes(client), Report(dry_run=command.has("dry-run"))
+    nodes, report = _nodes(client), StorageTestReport(dry_run=command.has("dry-run"))
     paths = [values.absolute_path(device) for device in command.devices]
     try:
         output.info("checking that the LUNs are blank and unused")
         targets = inspect(nodes, report, paths)
         if not report.dry_run:
-            nodes.ask(nodes.origin, Op.MARK)
+            nodes.ask(nodes.origin, StorageTestOp.MARK)
             for number, target in enumerate(targets):
                 LunChecks(nodes, report, number, target).run(output.info)
             if duration_s:
                 _pull_cables(CableTest(nodes, report, client, output.info), report, duration_s)
     except KeyboardInterrupt:
-        report.verdict = Verdict.INTERRUPTED
+        report.verdict = StorageVerdict.INTERRUPTED
     finally:
         _clean_up(nodes, report, output)
     if command.has("json"):
@@ -66,7 +76,7 @@ def _duration_s(command: Command) -> int:
     return values.parse_count(text, "seconds for --pull-cables", 1, digits_max=5)
 
 
-def _send(socket: str, node: str, step: Step) -> Any:
+def _send(socket: str, node: str, step: StorageTestStep) -> Any:
     with Client(socket, reconnect_timeout_s=0) as client:
         return client.call(Verb.STORAGE_TEST, StorageTestArgs(node, step.encode())).data["result"]
 
@@ -88,43 +98,50 @@ def _nodes(client: Client) -> Nodes:
     return Nodes(str(uuid4()), partial(_send, client.path), status.node, names, spectators)
 
 
-def inspect(nodes: Nodes, report: Report, paths: Sequence[str]) -> list[Target]:
+def inspect(nodes: Nodes, report: StorageTestReport, paths: Sequence[str]) -> list[TargetLun]:
     """Start the nodes' workers, and raise unless all LUNs are free. This writes to no LUN."""
     names, total = (*nodes.voters, *nodes.spectators), len(nodes.voters)
     others = [name for name in names if name != nodes.origin]
 
     def begin(node: str) -> HostInfo:
-        return nodes.get(HostInfo, node, Op.BEGIN, slot=names.index(node), total=total)
+        return nodes.get(HostInfo, node, StorageTestOp.BEGIN, slot=names.index(node), total=total)
 
     report.hosts[nodes.origin] = begin(nodes.origin)
-    start_future(nodes.ask, nodes.origin, Op.HOLD)
-    targets = [nodes.get(Target, nodes.origin, Op.INSPECT, target=Target(path)) for path in paths]
+    start_future(nodes.ask, nodes.origin, StorageTestOp.HOLD)
+    targets = [
+        nodes.get(TargetLun, nodes.origin, StorageTestOp.INSPECT, target=TargetLun(path))
+        for path in paths
+    ]
     report.hosts |= nodes.each(begin, others)
     for target in targets:
-        nodes.each(partial(nodes.ask, op=Op.CHECK_UNUSED, target=target), others)
+        nodes.each(partial(nodes.ask, op=StorageTestOp.CHECK_UNUSED, target=target), others)
     for path, target in zip(paths, targets, strict=True):
         report.luns.append(LunReport(path, target.size_bytes, target.wwid))
-    report.judge(Topic.BLANK, "", (), f"no signatures, and zeroes in the first {AREA_MIB} MiB")
+    report.judge(
+        ReportTopic.BLANK, "", (), f"no signatures, and zeroes in the first {AREA_MIB} MiB"
+    )
     return targets
 
 
-def _pull_cables(test: CableTest, report: Report, duration_s: int) -> None:
-    if report.verdict is Verdict.FAILED:
-        report.add(Topic.CABLES, "", Verdict.SKIPPED, "the other checks must pass first")
+def _pull_cables(test: CableTest, report: StorageTestReport, duration_s: int) -> None:
+    if report.verdict is StorageVerdict.FAILED:
+        report.add(
+            ReportTopic.CABLES, "", StorageVerdict.SKIPPED, "the other checks must pass first"
+        )
         return
     try:
         test.run(duration_s)
     except MdclusterError as error:
-        report.add(Topic.CABLES, "", Verdict.FAILED, str(error))
+        report.add(ReportTopic.CABLES, "", StorageVerdict.FAILED, str(error))
 
 
-def _clean_up(nodes: Nodes, report: Report, output: Output) -> None:
+def _clean_up(nodes: Nodes, report: StorageTestReport, output: Output) -> None:
     has_written, problems = bool(report.luns) and not report.dry_run, []
     if has_written:
         output.info("cleaning up")
     try:
-        nodes.ask(nodes.origin, Op.FINISH)
+        nodes.ask(nodes.origin, StorageTestOp.FINISH)
     except StorageTestError as error:
         problems.append(f"{error}; the daemon on {nodes.origin} cleans up as soon as it can")
     if has_written:
-        report.judge(Topic.CLEAN_UP, "", problems, "the test has erased what it wrote")
+        report.judge(ReportTopic.CLEAN_UP, "", problems, "the test has erased what it wrote")

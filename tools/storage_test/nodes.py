@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from mdcluster.control.json_records import from_json
-from mdcluster.control.storage_test import Op, Step, StorageTestError
+from mdcluster.control.storage_test import StorageTestError, StorageTestOp, StorageTestStep
 from mdcluster.errors import MdclusterError
 from mdcluster.scheduling.threads import start_future
 
@@ -15,18 +15,18 @@ T = TypeVar("T")
 @dataclass(frozen=True)
 class Nodes:
     run: str
-    send: Callable[[str, Step], Any]
+    send: Callable[[str, StorageTestStep], Any]
     origin: str
     voters: tuple[str, ...]  # by slot
     spectators: tuple[str, ...] = ()  # They only lock the LUNs that they see.
 
-    def ask(self, node: str, op: Op, **fields: Any) -> Any:
+    def ask(self, node: str, op: StorageTestOp, **fields: Any) -> Any:
         try:
-            return self.send(node, Step(self.run, op, **fields))
+            return self.send(node, StorageTestStep(self.run, op, **fields))
         except MdclusterError as error:
             raise StorageTestError(f"{node}: {error}") from None
 
-    def get(self, kind: type[T], node: str, op: Op, **fields: Any) -> T:
+    def get(self, kind: type[T], node: str, op: StorageTestOp, **fields: Any) -> T:
         return from_json(kind, self.ask(node, op, **fields), f"{node}'s answer", strict=False)
 
     def each(self, call: Callable[[str], T], names: Iterable[str] | None = None) -> dict[str, T]:
@@ -36,10 +36,10 @@ class Nodes:
             future.exception()
         return {name: future.result() for name, future in futures.items()}
 
-    def ask_all(self, op: Op, **fields: Any) -> dict[str, Any]:
+    def ask_all(self, op: StorageTestOp, **fields: Any) -> dict[str, Any]:
         return self.each(lambda node: self.ask(node, op, **fields))
 
-    def get_all(self, kind: type[T], op: Op, **fields: Any) -> dict[str, T]:
+    def get_all(self, kind: type[T], op: StorageTestOp, **fields: Any) -> dict[str, T]:
         return self.each(lambda node: self.get(kind, node, op, **fields))
 
     def after(self, slot: int) -> str:

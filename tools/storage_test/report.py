@@ -5,18 +5,18 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
-from mdcluster.control.storage_test import DiskInfo, HostInfo, Latency, PathResult, Pause
+from mdcluster.control.storage_test import HostInfo, Latency, LunInfo, PathResult, Pause
 from mdcluster.tools.output import duration, one_line
 
 
-class Verdict(StrEnum):
+class StorageVerdict(StrEnum):
     PASSED = "passed"
     FAILED = "failed"
     SKIPPED = "skipped"
     INTERRUPTED = "interrupted"
 
 
-class Topic(StrEnum):
+class ReportTopic(StrEnum):
     BLANK = "blank"
     VISIBLE = "visible"
     PATHS = "paths"
@@ -30,9 +30,9 @@ class Topic(StrEnum):
 
 
 class Check(NamedTuple):
-    check: Topic
+    check: ReportTopic
     device: str  # empty if the check concerns all LUNs
-    verdict: Verdict
+    verdict: StorageVerdict
     text: str
 
 
@@ -40,7 +40,7 @@ class Check(NamedTuple):
 class LunView:
     """A LUN as one node sees it."""
 
-    disk: DiskInfo
+    disk: LunInfo
     paths: tuple[PathResult, ...] = ()
     latency: Latency | None = None
 
@@ -67,8 +67,8 @@ class MemberChange(NamedTuple):
 
 
 @dataclass
-class Report:
-    verdict: Verdict = Verdict.PASSED
+class StorageTestReport:
+    verdict: StorageVerdict = StorageVerdict.PASSED
     dry_run: bool = False
     hosts: dict[str, HostInfo] = field(default_factory=dict)
     luns: list[LunReport] = field(default_factory=list)
@@ -76,14 +76,16 @@ class Report:
     member_changes: list[MemberChange] = field(default_factory=list)
     checks: list[Check] = field(default_factory=list)
 
-    def add(self, topic: Topic, device: str, verdict: Verdict, text: str) -> None:
+    def add(self, topic: ReportTopic, device: str, verdict: StorageVerdict, text: str) -> None:
         self.checks.append(Check(topic, device, verdict, text))
-        if verdict is Verdict.FAILED and self.verdict is Verdict.PASSED:
+        if verdict is StorageVerdict.FAILED and self.verdict is StorageVerdict.PASSED:
             self.verdict = verdict
 
-    def judge(self, topic: Topic, device: str, problems: Sequence[str], success: str) -> None:
+    def judge(self, topic: ReportTopic, device: str, problems: Sequence[str], success: str) -> None:
         for text in problems or [success]:
-            self.add(topic, device, Verdict.FAILED if problems else Verdict.PASSED, text)
+            self.add(
+                topic, device, StorageVerdict.FAILED if problems else StorageVerdict.PASSED, text
+            )
 
 
 def pause_text(node: str, pause: Pause) -> str:
@@ -94,14 +96,14 @@ def change_text(change: MemberChange) -> str:
     return f"at {change.at_ms // 1000} s, {change.device} was {change.state.replace('_', ' ')}"
 
 
-def report_text(report: Report) -> str:
+def report_text(report: StorageTestReport) -> str:
     hosts = [f"{x}: Linux {it.kernel}, mdcluster {it.version}" for x, it in report.hosts.items()]
     sections = [["Hosts", *hosts]]
     sections += ([*_lun_lines(lun), *_check_lines(report, lun.device)] for lun in report.luns)
     sections.append(["All LUNs", *_write_lines(report), *_check_lines(report, "")])
-    skipped = sorted({one.check for one in report.checks if one.verdict is Verdict.SKIPPED})
+    skipped = sorted({one.check for one in report.checks if one.verdict is StorageVerdict.SKIPPED})
     note = f" (skipped: {', '.join(skipped)})" if skipped else ""
-    dry = report.dry_run and report.verdict is Verdict.PASSED
+    dry = report.dry_run and report.verdict is StorageVerdict.PASSED
     sections.append(["Nothing was written." if dry else f"Verdict: {report.verdict}{note}"])
     return "\n\n".join("\n  ".join(map(one_line, lines)) for lines in sections) + "\n"
 
@@ -119,7 +121,7 @@ def _lun_lines(lun: LunReport) -> Iterator[str]:
             yield f"{node}: median read {read}, median write {write}, longest {longest}"
 
 
-def _write_lines(report: Report) -> Iterator[str]:
+def _write_lines(report: StorageTestReport) -> Iterator[str]:
     events = [(one.at_ms, change_text(one)) for one in report.member_changes]
     for node, writes in report.writes.items():
         events += ((pause.start_ms, pause_text(node, pause)) for pause in writes.pauses)
@@ -127,8 +129,8 @@ def _write_lines(report: Report) -> Iterator[str]:
     yield from (text for _, text in sorted(events))
 
 
-def _check_lines(report: Report, device: str) -> Iterator[str]:
+def _check_lines(report: StorageTestReport, device: str) -> Iterator[str]:
     for one in report.checks:
         if one.device == device:
-            verdict = one.verdict.upper() if one.verdict is Verdict.FAILED else one.verdict
+            verdict = one.verdict.upper() if one.verdict is StorageVerdict.FAILED else one.verdict
             yield f"{verdict:8}{one.check}: {one.text}"

@@ -8,7 +8,7 @@ from mdcluster.core.model.changes import Change, ForgetArray, ReleaseArray, SetS
 from mdcluster.core.model.cures import mdcadm, size_option
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
 
@@ -16,7 +16,9 @@ from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_rang
 def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[DeviceId]) -> bool:
     """Return whether all of the member's data is also on undamaged in-sync members."""
     devices = (member.device for member in state.in_sync if member.device in damaged)
-    return Copies(state, dict.fromkeys(devices, Evidence(Finding.OVERWRITTEN, 0))).can_spare(device)
+    return Copies(state, dict.fromkeys(devices, Evidence(DiskFinding.OVERWRITTEN, 0))).can_spare(
+        device
+    )
 
 
 def sectors_to_salvage(state: ArrayState, member: Member) -> Ranges:

@@ -23,7 +23,7 @@ from mdcluster.failover.model.names import AGENT_UNIT, mount_unit_name, template
 from mdcluster.failover.model.records import Progress
 from mdcluster.failover.parts.part import Part, PartError
 from mdcluster.host import access as guard
-from mdcluster.host.processes import Process, Role, entries, processes, stat_fields
+from mdcluster.host.processes import Process, ProcessRole, entries, processes, stat_fields
 from mdcluster.md.kernel.users import Stack
 
 log = logging.getLogger("mdcluster.daemon")
@@ -110,7 +110,7 @@ class OtherUsers(Part):
     def _processes(self) -> list[Process]:
         stack = Stack(self._proc_host, map(self._host.block_dir, self._arrays))
         inner = stack.inner_mounts(self._host.root / "proc/self", self._points_of_other_failovers())
-        programs = processes(self._proc_host, Role.PROGRAM)
+        programs = processes(self._proc_host, ProcessRole.PROGRAM)
         found = (one for one in programs if stack.is_used_by(one) or stack.uses_mounts(one, inner))
         return sorted(found, key=lambda one: one.pid)
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from mdcluster.host.access import Host
 from mdcluster.host.blockdev import partitions_and_holders, read_attribute
 from mdcluster.host.mounts import Mount, mounts_of, unescape
-from mdcluster.host.processes import Process, Role, entries, processes
+from mdcluster.host.processes import Process, ProcessRole, entries, processes
 
 if TYPE_CHECKING:  # The failover agent imports this module, and needs no md driver.
     from mdcluster.md.kernel.linux.sysfs import ArrayDir
@@ -130,7 +130,9 @@ class Stack:
 
     def is_exported(self) -> bool:
         """Whether the kernel itself may serve this data to clients on the network."""
-        return self._backs_a_target() or any(map(self._serves, processes(self._host, Role.KERNEL)))
+        return self._backs_a_target() or any(
+            map(self._serves, processes(self._host, ProcessRole.KERNEL))
+        )
 
     def _backs_a_target(self) -> bool:
         configfs = self._host.sys / "kernel/config"

@@ -11,7 +11,7 @@ from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies import survivors, views
-from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.md.driver import Driver
 from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.disks.member_disks import MemberDisks
@@ -112,7 +112,7 @@ class CopyChecks:
         had_role = seen.superblock is not None and seen.superblock.role <= ROLE_MAX
         return had_role and seen.array == state.uuid
 
-    async def _look_at(self, state: ArrayState, member: Member) -> Finding:
+    async def _look_at(self, state: ArrayState, member: Member) -> DiskFinding:
         registry, device = self.disks.registry, member.device
         with suppress(*EXPECTED_ERRORS):
             await registry.find(device)
@@ -124,7 +124,7 @@ class CopyChecks:
                 return await self.disks.workers.run(
                     f"{path} (data)", self.disks.registry.deadline_ms, read
                 )
-        return Finding.UNREACHABLE
+        return DiskFinding.UNREACHABLE
 
 
 def _find_other_use(path: str, state: ArrayState, member: Member) -> ForeignWrite | None:
@@ -139,13 +139,13 @@ def _find_other_use(path: str, state: ArrayState, member: Member) -> ForeignWrit
 
 def _read_source(
     path: str, state: ArrayState, member: Member, expected: ExpectedMetadata | None
-) -> Finding:
+) -> DiskFinding:
     if expected and find_foreign_write(path, expected._replace(identity=None)):
-        return Finding.OVERWRITTEN
+        return DiskFinding.OVERWRITTEN
     stride_bytes = state.size_sectors * SECTOR // SAMPLES // BLOCK * BLOCK
     with DeviceReader(path) as reader:
         for number in range(SAMPLES):
             with suppress(*EXPECTED_ERRORS):
                 reader.read(member.data_offset_sectors * SECTOR + number * stride_bytes, BLOCK)
-                return Finding.INTACT
-    return Finding.UNREACHABLE
+                return DiskFinding.INTACT
+    return DiskFinding.UNREACHABLE

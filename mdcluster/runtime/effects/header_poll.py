@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from mdcluster.core.model.foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.rules.copies.records import Evidence, Finding
+from mdcluster.core.rules.copies.records import DiskFinding, Evidence
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.md.driver import Driver
 from mdcluster.members.discovery.device_scan import identity_of
@@ -49,7 +49,7 @@ class _PollResults(NamedTuple):
     header_reads: dict[DeviceId, SuperblockProbe]
     evidence: dict[DeviceId, Evidence]  # lacks the disks whose read was inconclusive
 
-    def record(self, device: DeviceId, read: SuperblockProbe, finding: Finding | None) -> None:
+    def record(self, device: DeviceId, read: SuperblockProbe, finding: DiskFinding | None) -> None:
         if finding is not None:
             self.evidence[device] = Evidence(finding, boottime_ms())
         self.header_reads[device] = read
@@ -156,7 +156,8 @@ class HeaderPoller:
         unproven = (
             f"cannot confirm that {self._registry.path_of(device) or device} is intact"
             for device in sources
-            if (seen := results.evidence.get(device)) is None or seen.finding is not Finding.INTACT
+            if (seen := results.evidence.get(device)) is None
+            or seen.finding is not DiskFinding.INTACT
         )
         return next((one.text for one in results.overwritten.values()), "") or next(unproven, "")
 
@@ -188,7 +189,7 @@ class HeaderPoller:
                 path = self._registry.former_paths.get(device)
             if path is None:
                 read = SuperblockProbe("it is not found; check its path and [driver] members")
-                results.record(device, read, Finding.UNREACHABLE)
+                results.record(device, read, DiskFinding.UNREACHABLE)
             else:
                 yield _PolledMember(device, path, opened.get(device), expected.get(device), results)
 
@@ -211,7 +212,7 @@ class HeaderPoller:
             await self._workers.run(member.path, self._deadline_ms, partial(read, member))
         except IoTimeoutError:
             silent = SuperblockProbe("it does not answer")
-            member.results.record(member.device, silent, Finding.UNREACHABLE)
+            member.results.record(member.device, silent, DiskFinding.UNREACHABLE)
 
     def _read_for_poll(self, member: _PolledMember) -> None:
         with self._schedule.counting_cost():
@@ -225,27 +226,27 @@ class HeaderPoller:
             finding, problem = self._examine(member, headers)
             read = SuperblockProbe(problem, took_ms)
         except MembersError:
-            finding, read = Finding.UNREACHABLE, SuperblockProbe("it is gone")
+            finding, read = DiskFinding.UNREACHABLE, SuperblockProbe("it is gone")
         except MetadataError as error:
-            finding, read = Finding.UNREACHABLE, SuperblockProbe(error.what)
+            finding, read = DiskFinding.UNREACHABLE, SuperblockProbe(error.what)
             self._is_adopted(member)  # The cluster area may be readable despite the error.
         member.results.record(member.device, read, finding)
 
     def _examine(
         self, member: _PolledMember, headers: tuple[bytes, list[bytes]]
-    ) -> tuple[Finding | None, str]:
+    ) -> tuple[DiskFinding | None, str]:
         """Return the finding, and any problem for health reports. If md has the member open, an
         adoption or overwritten headers go to the core instead, which reports them itself."""
         is_open = member.identity is not None
         if self._is_adopted(member, headers[1]):
-            return Finding.OVERWRITTEN, "" if is_open else "another cluster has adopted it"
+            return DiskFinding.OVERWRITTEN, "" if is_open else "another cluster has adopted it"
         verdict = judge_metadata(member.path, member.expected, headers) if member.expected else None
         if isinstance(verdict, ForeignWrite) and is_open:
             member.results.overwritten[member.device] = verdict
         if is_open and identity_of(member.path) != member.identity:
-            return Finding.UNREACHABLE, "another device has its name now"
+            return DiskFinding.UNREACHABLE, "another device has its name now"
         if isinstance(verdict, ForeignWrite):
-            return Finding.OVERWRITTEN, "" if is_open else verdict.text
+            return DiskFinding.OVERWRITTEN, "" if is_open else verdict.text
         problem = "" if headers[0] else "its superblock has a bad sector"
         return verdict, problem
 

@@ -43,7 +43,7 @@ _FLAW_TEXTS: Final = {
 
 
 @dataclass(slots=True)
-class Finding:
+class ForecastFinding:
     """One cause of bad outcomes in a forecast, with all the losses (such as the failure of a host
     or a link), arrays and disks that it concerns."""
 
@@ -100,16 +100,18 @@ class Words:
             return cause.obstacle, cause.nodes, defect and defect.flaw
         return cause.obstacle, cause.nodes, "" if cause.devices else cause.detail
 
-    def findings(self, results: Iterable[tuple[Loss, ArrayId, Outcome]]) -> dict[Hashable, Finding]:
+    def findings(
+        self, results: Iterable[tuple[Loss, ArrayId, Outcome]]
+    ) -> dict[Hashable, ForecastFinding]:
         """Failover the outcomes by the `key` of their cause.
         If a cause stops any array, its finding lists only the losses and arrays with a stop."""
-        found: dict[Hashable, Finding] = {}
+        found: dict[Hashable, ForecastFinding] = {}
         for loss, array, outcome in results:
             if (cause := outcome.cause) is None:
                 continue
             finding, stops = found.get(key := self.key(cause)), outcome.verdict is Verdict.STOPS
             if finding is None or (stops and not finding.stops):
-                finding = found[key] = Finding(cause, stops)
+                finding = found[key] = ForecastFinding(cause, stops)
             finding.devices |= dict.fromkeys((cause.by_hand or cause).devices)
             if finding.stops and not stops:
                 continue
@@ -119,7 +121,7 @@ class Words:
             finding.losses[loss] = finding.arrays[array] = None
         return found
 
-    def consequence(self, finding: Finding) -> str:
+    def consequence(self, finding: ForecastFinding) -> str:
         """Return a clause such as "if host a fails, data stops"."""
         arrays = first_few([*map(self.array, finding.arrays)])
         verb, rest = ("stop", "") if finding.stops else ("lose", " a copy needlessly")
@@ -128,7 +130,7 @@ class Words:
         ending = "s" if len(finding.arrays) == 1 else ""
         return f"{if_any_fails(self.losses(finding.losses))}, {arrays} {verb}{ending}{rest}"
 
-    def explain(self, finding: Finding) -> tuple[str, str]:
+    def explain(self, finding: ForecastFinding) -> tuple[str, str]:
         """Return two texts: the reason for the finding's bad outcomes, and the cure, worded to
         complete "this ends when ..."."""
         cause = finding.cause

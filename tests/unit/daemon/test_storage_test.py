@@ -10,15 +10,15 @@ from uuid import uuid4
 import pytest
 
 from mdcluster.control.json_records import to_json
-from mdcluster.control.storage_test import Op, StorageTestError, Target
+from mdcluster.control.storage_test import StorageTestError, StorageTestOp, TargetLun
 from mdcluster.daemon.storage_test import keys, load, marked, survey, worker
-from mdcluster.daemon.storage_test.context import Context
+from mdcluster.daemon.storage_test.context import WorkerContext
 from mdcluster.daemon.storage_test.worker import Worker
 from mdcluster.tools import mdcadm
 from mdcluster.tools.cli import grammar
 from mdcluster.tools.storage_test.checks import LunChecks
 from mdcluster.tools.storage_test.nodes import Nodes
-from mdcluster.tools.storage_test.report import LunReport, Report, Verdict
+from mdcluster.tools.storage_test.report import LunReport, StorageTestReport, StorageVerdict
 from tests.support.fake_san import Disk, FakeLun
 from tests.unit.members import kit as disks
 from tests.unit.tools import schemas
@@ -40,31 +40,35 @@ class Rig:
         for image in (self.lun, self.other):
             with image.open("wb") as file:
                 file.truncate(SIZE)
-        self.context = Context(str(uuid4()), str(folder), f"{folder}/sock", (f"{folder}/d?",))
+        self.context = WorkerContext(str(uuid4()), str(folder), f"{folder}/sock", (f"{folder}/d?",))
         self.workers = {name: Worker(self.context) for name in "ab"}
         self.nodes = Nodes(self.context.run, self._send, "a", ("a", "b"))
         for slot, name in enumerate("ab"):
-            self.nodes.ask(name, Op.BEGIN, slot=slot, total=2)
+            self.nodes.ask(name, StorageTestOp.BEGIN, slot=slot, total=2)
 
     def _send(self, node, step):
         return json.loads(json.dumps(to_json(getattr(self.workers[node], step.op)(step))))
 
     def inspect(self):
-        return self.nodes.get(Target, "a", Op.INSPECT, target=Target(str(self.lun)))
+        return self.nodes.get(
+            TargetLun, "a", StorageTestOp.INSPECT, target=TargetLun(str(self.lun))
+        )
 
     def mark(self):
         target = self.inspect()
-        self.nodes.ask("a", Op.MARK)
+        self.nodes.ask("a", StorageTestOp.MARK)
         return target
 
     def failures(self, target):
-        report = Report(luns=[LunReport("d1", SIZE, "")])
+        report = StorageTestReport(luns=[LunReport("d1", SIZE, "")])
         LunChecks(self.nodes, report, 0, target).run(print)
         schemas.check("test-storage", to_json(report))
-        return {one.check: one.text for one in report.checks if one.verdict is Verdict.FAILED}
+        return {
+            one.check: one.text for one in report.checks if one.verdict is StorageVerdict.FAILED
+        }
 
     def clean_up(self):
-        self.nodes.ask("a", Op.CLEAN_UP)
+        self.nodes.ask("a", StorageTestOp.CLEAN_UP)
         assert not self.context.record_path.exists()
 
 
@@ -85,11 +89,11 @@ def test_a_name_that_means_another_blank_disk_on_the_peer(rig):
     [({}, False), ({"can_abort": False}, True), ({"refuses_abort": True}, True)],
 )
 def test_a_preemption_tells_whether_a_takeover_would_wait(rig, monkeypatch, disk, waits):
-    rig.nodes.ask("a", Op.FIND, lun=0, target=rig.mark())
+    rig.nodes.ask("a", StorageTestOp.FIND, lun=0, target=rig.mark())
     own, other = keys.keys_of(rig.context.run)[:2]
     lun = FakeLun(Disk({"a": own, "b": other}, reserved=True, **disk), "a", str(rig.lun))
     monkeypatch.setattr(worker._HeldLun, "first_path", lun)
-    assert rig.nodes.ask("a", Op.PREEMPT, lun=0, slot=1) is waits
+    assert rig.nodes.ask("a", StorageTestOp.PREEMPT, lun=0, slot=1) is waits
     assert lun.disk.keys == {"a": own}
 
 
@@ -97,7 +101,7 @@ def test_a_peer_that_lacks_the_lun_writes_nothing(rig):
     rig.workers["b"] = Worker(rig.context._replace(members=()))
     assert "no disk on b" in rig.failures(rig.mark()._replace(path=str(rig.other)))["visible"]
     with pytest.raises(StorageTestError, match="has not found"):
-        rig.nodes.ask("b", Op.WRITE)
+        rig.nodes.ask("b", StorageTestOp.WRITE)
     assert rig.other.stat().st_blocks == 0
 
 
@@ -151,12 +155,12 @@ async def test_a_member_is_refused_with_the_name_of_its_array(rig, tmp_path):
 def test_an_open_lun_a_second_name_and_late_data_are_refused(rig):
     target = rig.inspect()
     with rig.lun.open("r+b"), pytest.raises(StorageTestError, match=r"b: .* has it open"):
-        rig.nodes.ask("b", Op.CHECK_UNUSED, target=target)
+        rig.nodes.ask("b", StorageTestOp.CHECK_UNUSED, target=target)
     with pytest.raises(StorageTestError, match="name it once"):
         rig.inspect()
     put(rig.lun, 9000, b"x")
     with pytest.raises(StorageTestError, match="not blank"):
-        rig.nodes.ask("a", Op.MARK)
+        rig.nodes.ask("a", StorageTestOp.MARK)
     rig.clean_up()
     assert rig.lun.read_bytes().count(0) == SIZE - 1
 
@@ -167,7 +171,7 @@ def test_a_lun_that_is_put_to_use_gets_no_more_writes(rig, offset, data):
     put(rig.lun, offset, data)
     before = hash(rig.lun.read_bytes())
     with pytest.raises(StorageTestError, match="put to use"):
-        rig.nodes.ask("b", Op.WRITE)
+        rig.nodes.ask("b", StorageTestOp.WRITE)
     rig.clean_up()
     assert hash(rig.lun.read_bytes()) == before
 

@@ -13,7 +13,7 @@ from mdcluster.handlers.nvme_monitor import NvmeMonitor
 from mdcluster.host import blockdev
 from mdcluster.md.kernel.linux.sysfs import MemberDir
 from mdcluster.status.wait_ages import with_cures
-from mdcluster.tools.render.causes import Cause, cause_lines
+from mdcluster.tools.render.causes import RootCause, cause_lines
 from mdcluster.wire.schema import STR_MAX_BYTES
 from tests.unit.members import kit
 
@@ -122,7 +122,7 @@ def test_an_inaccessible_member_is_reported_after_its_failure_and_its_removal(ho
     host.registry.absent.add(kit.device(1))
     (wait,) = host.waits()
     assert (wait.cause, wait.by) == ("nvme", ("a", kit.device(1)))
-    lines = [line.strip() for line in cause_lines(Cause(with_cures(wait)))]
+    lines = [line.strip() for line in cause_lines(RootCause(with_cures(wait)))]
     assert "member 1 (/dev/nvme0n1) inaccessible" in lines[0]
     assert lines[-1] == "nvme disconnect --nqn=nqn.box0  # on a"
     first, second = host.state.members

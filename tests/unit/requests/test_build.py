@@ -46,14 +46,14 @@ from mdcluster.members.slots import area_layout
 from mdcluster.metadata.cluster_area import AreaHeader
 from mdcluster.metadata.superblock import SECTOR, Superblock
 from mdcluster.requests import build, creation
-from mdcluster.requests.build import MemberPaths
+from mdcluster.requests.build import LocalPaths
 from mdcluster.requests.change_request import ChangeRequest
 from tests.unit.members import kit as disks
 from tests.unit.metadata import images
 from tests.unit.requests import kit
 
 A, B, C = "/dev/a", "/dev/b", "/dev/c"
-NO_PATHS = MemberPaths({}, {})
+NO_PATHS = LocalPaths({}, {})
 
 
 def args(**changes: Any) -> CreateArgs:
@@ -268,7 +268,7 @@ def test_assemble_with_a_wrong_name_names_the_devices_array() -> None:
 
 def test_fail_and_remove_by_every_name() -> None:
     arrays = (kit.mirror(),)
-    places = MemberPaths({disks.device(1): B}, {})
+    places = LocalPaths({disks.device(1): B}, {})
     for text in (B, "1", disks.device(1), disks.device(1).replace("-", ":")):
         (request,) = build.fail(MemberArgs("p", "data", text), arrays, {}, places)
         assert isinstance(request.change, FailMember) and request.change.device == disks.device(1)
@@ -282,7 +282,7 @@ def test_a_disk_that_cannot_return_holds_up_no_other():
     state = disks.state_after(kit.mirror(), FailMember(kit.ARRAY, disks.device(1), "EIO"))
     lost = replace(state.members[1], device=disks.device(2), number=2, bitmap_covered=False)
     state = replace(state, members=(lost, *state.members), next_dev_number=3)
-    here = MemberPaths({}, {disks.device(1): B, lost.device: C})
+    here = LocalPaths({}, {disks.device(1): B, lost.device: C})
     for word, paths in (("missing", [B]), ("faulty", [B, C])):
         requests = build.re_add(MemberArgs("p", "data", word), (state,), {}, here)
         assert [one.change.path for one in requests] == paths
@@ -290,30 +290,30 @@ def test_a_disk_that_cannot_return_holds_up_no_other():
 
 def test_keywords_select_all_matching_members() -> None:
     state = disks.state_after(kit.mirror(), FailMember(kit.ARRAY, disks.device(1), "EIO"))
-    here = MemberPaths({}, {disks.device(0): A})
+    here = LocalPaths({}, {disks.device(0): A})
 
-    def removed(word: str, places: MemberPaths) -> list[str]:
+    def removed(word: str, places: LocalPaths) -> list[str]:
         requests = build.remove(MemberArgs("p", "data", word), (state,), {}, places)
         return [w.change.device for w in requests if isinstance(w.change, RemoveMember)]
 
     assert removed("failed", here) == removed("faulty", here) == [disks.device(1)]
     assert removed("detached", here) == [disks.device(1)]
-    assert removed("detached", MemberPaths({}, {disks.device(1): B})) == []
+    assert removed("detached", LocalPaths({}, {disks.device(1): B})) == []
     assert build.fail(MemberArgs("p", "data", "detached"), (state,), {}, here) == ()
-    both = MemberPaths({}, {disks.device(0): A, disks.device(1): B})
+    both = LocalPaths({}, {disks.device(0): A, disks.device(1): B})
     requests = build.re_add(MemberArgs("p", "data", "missing"), (state,), {}, both)
     assert requests == (ChangeRequest(ReAddMember(kit.ARRAY, disks.device(1), B)),)
     gone = disks.state_after(state, RemoveMember(kit.ARRAY, disks.device(1)))
     assert build.re_add(MemberArgs("p", "data", "missing"), (gone,), {}, both) == requests
     assert build.re_add(MemberArgs("p", "data", "faulty"), (gone,), {}, both) == ()
-    named = MemberPaths({disks.device(1): B}, {})
+    named = LocalPaths({disks.device(1): B}, {})
     for word in (disks.device(1), B):
         assert build.re_add(MemberArgs("p", "data", word), (gone,), {}, named) == requests
 
 
 def test_a_set_is_one_copy_of_a_raid10() -> None:
     mirror = kit.mirror()
-    here = MemberPaths({}, {})
+    here = LocalPaths({}, {})
     with pytest.raises(RequestError, match="set-A is not meaningful with array data"):
         build.fail(MemberArgs("p", "data", "set-A"), (mirror,), {}, here)
     two = replace(mirror, level=10, layout=0x102, chunk_sectors=1024)
@@ -396,7 +396,7 @@ def test_a_shared_node_name_means_the_connected_node(new: str) -> None:
 def test_replace() -> None:
     spare = AddMember(kit.ARRAY, disks.new_member(C, 2, -1))
     state = disks.state_after(kit.mirror(), spare)
-    here = MemberPaths({disks.device(0): A, disks.device(1): B, disks.device(2): C}, {})
+    here = LocalPaths({disks.device(0): A, disks.device(1): B, disks.device(2): C}, {})
 
     def asked(device: str, by: str | None = None) -> ChangeRequest:
         return build.replace_member(ReplaceArgs("p", "data", device, by), (state,), {}, here)

@@ -11,9 +11,9 @@ from mdcluster.scheduling import scheduler as scheduler_module
 from mdcluster.scheduling.scheduler import (
     PRIORITIES,
     TURNS_MAX,
-    Job,
     Priority,
     Routine,
+    ScheduledJob,
     Scheduler,
     Urgency,
 )
@@ -27,7 +27,7 @@ __all__ = ["one_turn"]
 def held(one_turn):
     """Yield the event that ends a job which has the only turn."""
     go = threading.Event()
-    one_turn.submit(Job(go.wait, PRIORITIES[Urgency.WRITES]))
+    one_turn.submit(ScheduledJob(go.wait, PRIORITIES[Urgency.WRITES]))
     yield go
     go.set()
 
@@ -39,7 +39,7 @@ def take(results, count):
 def test_urgent_work_goes_first_and_leases_need_no_turn(one_turn, held):
     ran = SimpleQueue()
     for urgency in reversed(Urgency):
-        one_turn.submit(Job(lambda x=urgency: ran.put(x), PRIORITIES[urgency], queued_s=0))
+        one_turn.submit(ScheduledJob(lambda x=urgency: ran.put(x), PRIORITIES[urgency], queued_s=0))
     assert take(ran, 1) == [Urgency.LEASE]
     held.set()
     assert take(ran, len(Urgency) - 1) == sorted(Urgency)[1:]
@@ -48,15 +48,15 @@ def test_urgent_work_goes_first_and_leases_need_no_turn(one_turn, held):
 def test_background_work_is_overtaken_for_a_limited_time(one_turn, held):
     ran = SimpleQueue()
     for urgency, at_s in ((Urgency.BACKGROUND, 0), (Urgency.WRITES, 4), (Urgency.WRITES, 6)):
-        one_turn.submit(Job(lambda x=at_s: ran.put(x), PRIORITIES[urgency], queued_s=at_s))
+        one_turn.submit(ScheduledJob(lambda x=at_s: ran.put(x), PRIORITIES[urgency], queued_s=at_s))
     held.set()
     assert take(ran, 3) == [4, 0, 6]
 
 
 def test_a_raised_priority_moves_queued_jobs(one_turn, held):
     ran, shared = SimpleQueue(), Priority(Urgency.BACKGROUND)
-    one_turn.submit(Job(lambda: ran.put("start"), PRIORITIES[Urgency.START], queued_s=0))
-    one_turn.submit(Job(lambda: ran.put("raised"), shared, queued_s=0))
+    one_turn.submit(ScheduledJob(lambda: ran.put("start"), PRIORITIES[Urgency.START], queued_s=0))
+    one_turn.submit(ScheduledJob(lambda: ran.put("raised"), shared, queued_s=0))
     shared.urgency = Urgency.WRITES
     held.set()
     assert take(ran, 2) == ["raised", "start"]
@@ -66,7 +66,9 @@ def test_short_jobs_share_a_few_threads(monkeypatch):
     scheduler, ran = Scheduler(), SimpleQueue()
     monkeypatch.setattr(scheduler, "_end_turns_of_blocked_jobs", lambda *_, **__: None)
     for _ in range(500):
-        scheduler.submit(Job(lambda: ran.put(threading.current_thread()), Priority(Urgency.START)))
+        scheduler.submit(
+            ScheduledJob(lambda: ran.put(threading.current_thread()), Priority(Urgency.START))
+        )
     assert len(set(take(ran, 500))) <= TURNS_MAX
 
 
@@ -76,7 +78,7 @@ def test_hung_disks_do_not_shut_out_a_healthy_one(monkeypatch, cpu_share):
     monkeypatch.setattr(scheduler_module, "TURN_MAX_S", 10 * LIMIT_S)
     scheduler, go = Scheduler(), threading.Event()
     for call in (*[go.wait] * 3 * TURNS_MAX, go.set):
-        scheduler.submit(Job(call, PRIORITIES[Urgency.WRITES]))
+        scheduler.submit(ScheduledJob(call, PRIORITIES[Urgency.WRITES]))
     assert go.wait(LIMIT_S)
 
 
@@ -84,7 +86,9 @@ def test_idle_threads_end(monkeypatch):
     monkeypatch.setattr(scheduler_module, "IDLE_S", 0.01)
     scheduler, ran = Scheduler(), SimpleQueue()
     for _ in range(2):  # New threads take the place of those that have ended.
-        scheduler.submit(Job(lambda: ran.put(threading.current_thread()), Priority(Urgency.START)))
+        scheduler.submit(
+            ScheduledJob(lambda: ran.put(threading.current_thread()), Priority(Urgency.START))
+        )
         scheduler.call_at(0, lambda: ran.put(threading.current_thread()))
         for thread in take(ran, 2):
             thread.join(LIMIT_S)
@@ -95,7 +99,7 @@ def test_a_crashed_job_is_reported_and_frees_its_turn(one_turn, monkeypatch):
     seen = SimpleQueue()
     monkeypatch.setattr(threading, "excepthook", lambda crash: seen.put(crash.exc_type))
     for call in (lambda: 1 // 0, lambda: seen.put(None)):
-        one_turn.submit(Job(call, PRIORITIES[Urgency.WRITES]))
+        one_turn.submit(ScheduledJob(call, PRIORITIES[Urgency.WRITES]))
     assert set(take(seen, 2)) == {ZeroDivisionError, None}
 
 
@@ -108,7 +112,7 @@ def test_requests_during_a_run_cause_one_more_run(one_turn):
         routine.run()
     go.set()
     assert take(runs, 1) == ["run"]
-    one_turn.submit(Job(lambda: runs.put("last"), PRIORITIES[Urgency.BACKGROUND]))
+    one_turn.submit(ScheduledJob(lambda: runs.put("last"), PRIORITIES[Urgency.BACKGROUND]))
     assert take(runs, 1) == ["last"]
 
 
@@ -127,10 +131,10 @@ def test_no_job_or_timer_is_lost_when_the_host_refuses_a_thread(one_turn, monkey
     with monkeypatch.context() as patches:
         patches.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError))
         with pytest.raises(RuntimeError):
-            one_turn.submit(Job(lambda: ran.put(1), PRIORITIES[Urgency.WRITES]))
+            one_turn.submit(ScheduledJob(lambda: ran.put(1), PRIORITIES[Urgency.WRITES]))
         with pytest.raises(RuntimeError):
             one_turn.call_at(0, lambda: ran.put(2))
-    one_turn.submit(Job(lambda: ran.put(3), PRIORITIES[Urgency.WRITES]))
+    one_turn.submit(ScheduledJob(lambda: ran.put(3), PRIORITIES[Urgency.WRITES]))
     one_turn.call_at(1, lambda: ran.put(4))
     assert sorted(take(ran, 4)) == [1, 2, 3, 4]
 
@@ -138,5 +142,7 @@ def test_no_job_or_timer_is_lost_when_the_host_refuses_a_thread(one_turn, monkey
 def test_only_the_work_of_an_event_makes_a_rush(one_turn):
     ran = SimpleQueue()
     for urgency in (Urgency.FLUSH, Urgency.BACKGROUND, Urgency.WRITES):
-        one_turn.submit(Job(lambda: ran.put(one_turn.rush_until_s), Priority(urgency), queued_s=0))
+        one_turn.submit(
+            ScheduledJob(lambda: ran.put(one_turn.rush_until_s), Priority(urgency), queued_s=0)
+        )
         assert bool(take(ran, 1)[0]) == (urgency is Urgency.WRITES)

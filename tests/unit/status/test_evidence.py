@@ -6,7 +6,7 @@ import pytest
 
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.core.model.array import MemberState
-from mdcluster.core.rules.copies.records import Evidence, Finding
+from mdcluster.core.rules.copies.records import DiskFinding, Evidence
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io.counters import IoCounters
 from mdcluster.status.health import HealthAssessment
@@ -184,5 +184,5 @@ def test_an_unreadable_spare_is_reported():
 
 
 def test_no_cure_fails_a_member_whose_mirror_is_overwritten():
-    (wait,) = waits_about_unreadable(STATE, A, {B: Evidence(Finding.OVERWRITTEN, 0)})
+    (wait,) = waits_about_unreadable(STATE, A, {B: Evidence(DiskFinding.OVERWRITTEN, 0)})
     assert not any("--fail" in cure.commands[0] for cure in wait.cures)

@@ -32,7 +32,7 @@ from mdcluster.tools import mdcadm
 from mdcluster.tools.cli import grammar
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import Command
-from mdcluster.tools.cli.options import Mode
+from mdcluster.tools.cli.options import CliMode
 from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.output import Output
 from mdcluster.tools.render import progress
@@ -609,20 +609,20 @@ def test_help_and_version(run: Run) -> None:
     assert " mdadm - v4.2" in run("--version")[1]  # libblockdev searches for this text.
 
 
-@pytest.mark.parametrize("mode", [mode for mode in Mode if mode is not Mode.AUTODETECT])
+@pytest.mark.parametrize("mode", [mode for mode in CliMode if mode is not CliMode.AUTODETECT])
 def test_help_of_a_mode_has_its_options_alone_and_examples_that_are_understood(
-    run: Run, mode: Mode
+    run: Run, mode: CliMode
 ) -> None:
     code, out, err = run(f"--{mode} --help")
     assert (code, err) == (0, "")
     head, _, examples = out.partition("Example:\n")
     for word in ("--create", "--examine", "--transfer"):
-        assert (f"  {word}" in head) == (mode is Mode.MISC and word != "--create"), word
+        assert (f"  {word}" in head) == (mode is CliMode.MISC and word != "--create"), word
     assert examples
     for line in examples.splitlines():
         command = grammar.parse_unchecked(shlex.split(line)[1:])
         assert isinstance(command, Command) and command.mode is mode
-        if mode not in (Mode.BUILD, Mode.INCREMENTAL):
+        if mode not in (CliMode.BUILD, CliMode.INCREMENTAL):
             check(command)
         else:
             assert "Not supported for cluster arrays" in " ".join(head.split())

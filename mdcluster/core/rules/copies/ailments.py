@@ -2,7 +2,7 @@
 
 from enum import Enum, auto
 
-from mdcluster.core.rules.copies.records import Content, Copies, Copy, Finding
+from mdcluster.core.rules.copies.records import Content, Copies, Copy, DiskFinding
 
 
 class Ailment(Enum):
@@ -17,5 +17,5 @@ def ailment_of(copies: Copies, copy: Copy) -> Ailment:
         return Ailment.DISPENSABLE
     if copy.content is Content.OVERWRITTEN:
         return Ailment.LAST_COPY_OVERWRITTEN
-    answers = copy.evidence is not None and copy.evidence.finding is Finding.INTACT
+    answers = copy.evidence is not None and copy.evidence.finding is DiskFinding.INTACT
     return Ailment.LAST_COPY_WORN if answers else Ailment.LAST_COPY_UNREACHABLE

@@ -17,7 +17,7 @@ from mdcluster.core.model.syncs import ScrubPhase
 from mdcluster.core.rules.geometry import mirror_sets, range_to_suspend
 
 
-class Finding(Enum):
+class DiskFinding(Enum):
     """The result of one look at a disk."""
 
     INTACT = auto()
@@ -26,7 +26,7 @@ class Finding(Enum):
 
 
 class Evidence(NamedTuple):
-    finding: Finding
+    finding: DiskFinding
     at_ms: int
 
 
@@ -57,12 +57,12 @@ class Copy:
     @property
     def is_usable(self) -> bool:
         """Whether the copy is current, and was intact at the last look, if there was one."""
-        is_intact = self.evidence is None or self.evidence.finding is Finding.INTACT
+        is_intact = self.evidence is None or self.evidence.finding is DiskFinding.INTACT
         return self.content is Content.CURRENT and is_intact
 
     def was_intact_since(self, since_ms: int) -> bool:
         seen = self.evidence
-        return seen is not None and seen.finding is Finding.INTACT and seen.at_ms >= since_ms
+        return seen is not None and seen.finding is DiskFinding.INTACT and seen.at_ms >= since_ms
 
 
 class Copies:
@@ -80,7 +80,7 @@ class Copies:
 
     def _record(self, member: Member, evidence: Evidence | None) -> Copy:
         state = self.state
-        is_overwritten = evidence is not None and evidence.finding is Finding.OVERWRITTEN
+        is_overwritten = evidence is not None and evidence.finding is DiskFinding.OVERWRITTEN
         lost_votes = (one for one in state.mismatches if _is_outvoted(member, one))
         stays_trusted = member.number == trusted_number(state)
         return Copy(

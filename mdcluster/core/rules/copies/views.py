@@ -17,7 +17,7 @@ from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.ids import CommitVersion, DeviceId, Incarnation
-from mdcluster.core.rules.copies.records import Copies, Evidence, Finding
+from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.hints import forget_command
 from mdcluster.core.rules.old_copies import min_current_version
@@ -61,6 +61,6 @@ def misplaced_nodes(
 
 def must_stop(state: ArrayState, found: Mapping[DeviceId, ForeignWrite]) -> ForeignWrite | None:
     """Return the old copy, among the overwritten members, that md cannot do without."""
-    copies = Copies(state, dict.fromkeys(found, Evidence(Finding.OVERWRITTEN, 0)))
+    copies = Copies(state, dict.fromkeys(found, Evidence(DiskFinding.OVERWRITTEN, 0)))
     needed = (one for device, one in found.items() if not copies.can_spare(device))
     return next((one for one in needed if one.kind is ForeignWriteKind.OLD_COPY), None)

@@ -70,7 +70,7 @@ class NbdExport:
     backend: BlockBackend
     align_bytes: int
 
-    def describe(self) -> proto.Export:
+    def describe(self) -> proto.ExportInfo:
         flags = (
             proto.ExportFlag.HAS_FLAGS
             | proto.ExportFlag.SEND_FLUSH
@@ -81,10 +81,10 @@ class NbdExport:
         )
         if self.backend.read_only:
             flags |= proto.ExportFlag.READ_ONLY
-        return proto.Export(self.backend.size_bytes, flags)
+        return proto.ExportInfo(self.backend.size_bytes, flags)
 
     async def execute(
-        self, request: proto.Request, payload: memoryview, wanted: Callable[[], bool]
+        self, request: proto.NbdRequest, payload: memoryview, wanted: Callable[[], bool]
     ) -> bytes | memoryview:
         """Run a request and return any data read. `wanted()` is False once the client is gone."""
         backend = self.backend
@@ -98,15 +98,15 @@ class NbdExport:
             raise OSError(error, os.strerror(error))
         offset_bytes, length_bytes = request.offset_bytes, request.length_bytes
         fua = bool(request.flags & proto.FUA)
-        if request.command == proto.Command.FLUSH:
+        if request.command == proto.NbdCommand.FLUSH:
             await backend.flush()
         elif length_bytes == 0:
             return b""
-        elif request.command == proto.Command.READ:
+        elif request.command == proto.NbdCommand.READ:
             return await self._read(offset_bytes, length_bytes)
-        elif request.command == proto.Command.WRITE:
+        elif request.command == proto.NbdCommand.WRITE:
             await backend.write(offset_bytes, payload, fua=fua, wanted=wanted)
-        elif request.command == proto.Command.WRITE_ZEROES:
+        elif request.command == proto.NbdCommand.WRITE_ZEROES:
             await self._write_zeroes(offset_bytes, length_bytes, fua=fua, wanted=wanted)
         else:
             if isinstance(backend, DiscardingBackend):
@@ -153,10 +153,10 @@ class Negotiation:
                     f"option {option.option} with {option.length_bytes} bytes of data"
                 )
             data = await stream.receive(option.length_bytes)
-            if option.option == proto.Option.EXPORT_NAME:
+            if option.option == proto.NbdOption.EXPORT_NAME:
                 await self._answer_export_name(proto.decode_name(data), flags)
                 return True
-            if option.option == proto.Option.ABORT:
+            if option.option == proto.NbdOption.ABORT:
                 with suppress(ConnectionError):  # The client may close before it reads the ACK.
                     await self._reply(option, proto.OptionReply.ACK)
                 return False
@@ -174,10 +174,10 @@ class Negotiation:
         await self._stream.send(self._export.describe().pack(), padding)
 
     async def _answer(self, option: proto.OptionHeader, data: bytes) -> bool:
-        if option.option == proto.Option.LIST:
+        if option.option == proto.NbdOption.LIST:
             await self._answer_list(option, data)
-        elif option.option in (proto.Option.INFO, proto.Option.GO):
-            return await self._answer_info(option, data) and option.option == proto.Option.GO
+        elif option.option in (proto.NbdOption.INFO, proto.NbdOption.GO):
+            return await self._answer_info(option, data) and option.option == proto.NbdOption.GO
         else:
             await self._reply(option, proto.OptionReply.ERR_UNSUP)
         return False
@@ -207,7 +207,7 @@ class Negotiation:
             name = proto.encode_info(proto.Info.NAME, self._export.name.encode())
             await self._reply(option, proto.OptionReply.INFO, name)
         if proto.Info.BLOCK_SIZE in wanted.info_types:
-            sizes = proto.BlockSizes(
+            sizes = proto.NbdBlockSizes(
                 self._export.align_bytes, max(_PREFERRED_BLOCK_BYTES, self._export.align_bytes)
             )
             await self._reply(option, proto.OptionReply.INFO, sizes.pack())

@@ -29,7 +29,7 @@ class HandshakeFlag(IntFlag):
     NO_ZEROES = 2
 
 
-class Option(IntEnum):
+class NbdOption(IntEnum):
     """The supported handshake options. Any other option is answered with ERR_UNSUP."""
 
     EXPORT_NAME = 1
@@ -69,7 +69,7 @@ class ExportFlag(IntFlag):
     CAN_MULTI_CONN = 1 << 8
 
 
-class Command(IntEnum):
+class NbdCommand(IntEnum):
     """The commands of the transmission phase. Any other command is answered with EINVAL."""
 
     READ = 0
@@ -94,7 +94,7 @@ class NbdProtocolError(NbdError):
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class NbdRequest:
     """A request header. For a WRITE, `length_bytes` of payload follow."""
 
     command: int
@@ -115,7 +115,7 @@ class Request:
 
     @property
     def payload_bytes(self) -> int:
-        if self.command != Command.WRITE:
+        if self.command != NbdCommand.WRITE:
             return 0
         if self.length_bytes > PAYLOAD_MAX_BYTES:
             raise NbdProtocolError(
@@ -131,7 +131,7 @@ class OptionHeader:
 
 
 @dataclass(frozen=True, slots=True)
-class Export:
+class ExportInfo:
     size_bytes: int
     flags: ExportFlag
 
@@ -141,7 +141,7 @@ class Export:
 
 
 @dataclass(frozen=True, slots=True)
-class BlockSizes:
+class NbdBlockSizes:
     min_bytes: int
     preferred_bytes: int
     max_bytes: int = PAYLOAD_MAX_BYTES
@@ -171,11 +171,11 @@ class InfoRequest:
         )
 
 
-def decode_request(data: bytes | memoryview) -> Request:
+def decode_request(data: bytes | memoryview) -> NbdRequest:
     _check_length(data, REQUEST_BYTES, "request")
     magic, flags, command, cookie, offset_bytes, length_bytes = wire.REQUEST.unpack(data)
     _check_magic(magic, wire.REQUEST_MAGIC, "request")
-    return Request(command, cookie, offset_bytes, length_bytes, flags)
+    return NbdRequest(command, cookie, offset_bytes, length_bytes, flags)
 
 
 def encode_reply(cookie: int, error: int) -> bytes:
@@ -258,7 +258,9 @@ def nbd_error_of(error: OSError) -> int:
     return _NBD_ERROR_BY_ERRNO.get(error.errno or errno.EIO, errno.EIO)
 
 
-def check_request(request: Request, *, size_bytes: int, read_only: bool, align_bytes: int) -> int:
+def check_request(
+    request: NbdRequest, *, size_bytes: int, read_only: bool, align_bytes: int
+) -> int:
     """Return the NBD error with which to reject a request, or 0 if the request is valid.
 
     As the protocol specifies, changing a read-only export gives EPERM, a write beyond the end
@@ -268,11 +270,11 @@ def check_request(request: Request, *, size_bytes: int, read_only: bool, align_b
     allowed = _ALLOWED_FLAGS.get(command)
     if allowed is None or request.flags & ~allowed:
         return errno.EINVAL
-    if command == Command.FLUSH:
+    if command == NbdCommand.FLUSH:
         return errno.EINVAL if request.offset_bytes or length_bytes else 0
-    if read_only and command != Command.READ:
+    if read_only and command != NbdCommand.READ:
         return errno.EPERM
-    if length_bytes > PAYLOAD_MAX_BYTES and command == Command.READ:
+    if length_bytes > PAYLOAD_MAX_BYTES and command == NbdCommand.READ:
         return errno.EINVAL
     if request.offset_bytes + length_bytes > size_bytes:
         return errno.ENOSPC if command in _WRITE_COMMANDS else errno.EINVAL
@@ -283,13 +285,13 @@ def check_request(request: Request, *, size_bytes: int, read_only: bool, align_b
 
 FUA: Final = int(CommandFlag.FUA)  # a plain int, because IntFlag arithmetic is slow
 _ALLOWED_FLAGS: Final[dict[int, int]] = {
-    Command.READ: FUA,
-    Command.WRITE: FUA,
-    Command.FLUSH: FUA,
-    Command.TRIM: FUA,
-    Command.WRITE_ZEROES: FUA | int(CommandFlag.NO_HOLE),
+    NbdCommand.READ: FUA,
+    NbdCommand.WRITE: FUA,
+    NbdCommand.FLUSH: FUA,
+    NbdCommand.TRIM: FUA,
+    NbdCommand.WRITE_ZEROES: FUA | int(CommandFlag.NO_HOLE),
 }
-_WRITE_COMMANDS: Final = frozenset({Command.WRITE, Command.WRITE_ZEROES})
+_WRITE_COMMANDS: Final = frozenset({NbdCommand.WRITE, NbdCommand.WRITE_ZEROES})
 
 
 def _check_length(data: bytes | memoryview, length_bytes: int, what: str) -> None:

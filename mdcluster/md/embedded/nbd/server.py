@@ -31,7 +31,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.md.activity import RequestCounts
 from mdcluster.md.embedded.nbd import protocol as proto
 from mdcluster.md.embedded.nbd.export import BlockBackend, NbdExport, Negotiation
-from mdcluster.md.embedded.nbd.protocol import Command, NbdError, NbdProtocolError, Request
+from mdcluster.md.embedded.nbd.protocol import NbdCommand, NbdError, NbdProtocolError, NbdRequest
 from mdcluster.md.embedded.nbd.replies import ReplyQueue
 from mdcluster.md.embedded.nbd.socket import StreamSocket, accept
 from mdcluster.md.io.buffers import pooled_buffer
@@ -162,13 +162,13 @@ class _Connection:
                 proto.REQUEST_BYTES
             )
             request = proto.decode_request(header)
-            if request.command == Command.DISCONNECT:
+            if request.command == NbdCommand.DISCONNECT:
                 return
             cost_bytes = _in_flight_bytes(request)
             while not self._budget.try_reserve(cost_bytes):
                 await self._budget.wait_for_room()
             payload = _NO_PAYLOAD
-            if cost_bytes and request.command == Command.WRITE:
+            if cost_bytes and request.command == NbdCommand.WRITE:
                 payload = await self._receive_payload(cost_bytes)
             answer = self._answer(number, request, payload, cost_bytes)
             self._requests[number] = loop.create_task(answer)
@@ -184,10 +184,10 @@ class _Connection:
         return payload.toreadonly()
 
     async def _answer(
-        self, number: int, request: Request, payload: memoryview, cost_bytes: int
+        self, number: int, request: NbdRequest, payload: memoryview, cost_bytes: int
     ) -> None:
         data: bytes | memoryview = b""
-        error, kind = 0, request.command != Command.READ
+        error, kind = 0, request.command != NbdCommand.READ
         self._counts.in_flight[kind] += 1
         try:
             data = await self._export.execute(request, payload, self._stream.has_peer)
@@ -337,8 +337,8 @@ class NbdServer:
             )
 
 
-def _in_flight_bytes(request: Request) -> int:
-    if request.command == Command.READ:
+def _in_flight_bytes(request: NbdRequest) -> int:
+    if request.command == NbdCommand.READ:
         return min(request.length_bytes, proto.PAYLOAD_MAX_BYTES)
     return request.payload_bytes
 

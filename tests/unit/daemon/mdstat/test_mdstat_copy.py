@@ -10,7 +10,7 @@ import pytest
 
 from mdcluster.control.arrays import MdstatData
 from mdcluster.daemon.mdstat import publisher
-from mdcluster.daemon.mdstat.bind_mount import BindMount
+from mdcluster.daemon.mdstat.bind_mount import TemporaryBindMount
 from mdcluster.runtime import observe
 from tests.unit.control.samples import MDSTAT
 from tests.unit.limits import LIMIT_S
@@ -73,7 +73,7 @@ def test_the_mount_helper_is_awaited_whatever_the_number_of_open_files(tmp_path,
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(limits[1], 4096), limits[1]))
     many = [(tmp_path / "file").open("a") for _ in range(1024)]
-    bound = BindMount(tmp_path / "file", tmp_path / "target")
+    bound = TemporaryBindMount(tmp_path / "file", tmp_path / "target")
     try:
         bound.start_child()
         helper, answered = bound._child, select.poll()

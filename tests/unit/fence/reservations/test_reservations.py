@@ -12,7 +12,7 @@ from mdcluster.core.writer.reservations import PreemptionTargets
 from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed
 from mdcluster.fence.reservations.commands import ReservationError, key_of
 from mdcluster.scheduling.clock import boottime_ms
-from mdcluster.scheduling.scheduler import PRIORITIES, Job, Urgency
+from mdcluster.scheduling.scheduler import PRIORITIES, ScheduledJob, Urgency
 from tests.support.fake_san import Disk, FakeLun, San
 from tests.support.fence_builders import build_reservation_fence
 from tests.support.scheduling import one_turn
@@ -179,7 +179,9 @@ async def test_no_other_work_comes_between_the_check_for_a_reboot_and_the_preemp
     monkeypatch.setattr(FakeLun, "preempt", lambda *x, **y: (preempted.set(), preempt(*x, **y))[1])
 
     def take_the_turn(_victim):
-        job = Job(lambda: was_in_time.append(preempted.wait(LIMIT_S)), PRIORITIES[Urgency.WRITES])
+        job = ScheduledJob(
+            lambda: was_in_time.append(preempted.wait(LIMIT_S)), PRIORITIES[Urgency.WRITES]
+        )
         one_turn.submit(job)
         return False
 

@@ -19,15 +19,15 @@ import pytest
 from mdcluster.errors import MdclusterError
 from mdcluster.md.embedded.nbd import protocol as proto
 from mdcluster.md.embedded.nbd.protocol import (
-    Command,
     CommandFlag,
     ExportFlag,
     HandshakeFlag,
     Info,
     InfoRequest,
-    Option,
+    NbdCommand,
+    NbdOption,
+    NbdRequest,
     OptionReply,
-    Request,
 )
 from mdcluster.md.embedded.nbd.server import NbdLimits, NbdServer, NbdServerError
 from tests.nbd_client import (
@@ -43,7 +43,7 @@ MIB = 1 << 20
 BLOCK = 4096
 TIMEOUT_S = LIMIT_S
 CLIENT_FLAGS = nbd_codec.encode_client_flags(HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES)
-GO = nbd_codec.encode_option(Option.GO, InfoRequest("").pack())
+GO = nbd_codec.encode_option(NbdOption.GO, InfoRequest("").pack())
 
 
 class MemoryBackend:
@@ -477,7 +477,7 @@ async def test_the_client_survives_strange_servers(tmp_path: Path, greeting: byt
 
 
 async def test_export_name_with_and_without_padding(server: NbdServer, path: Path) -> None:
-    name = nbd_codec.encode_option(Option.EXPORT_NAME, b"r1")
+    name = nbd_codec.encode_option(NbdOption.EXPORT_NAME, b"r1")
     for flags, padding_bytes in ((3, 0), (1, proto.EXPORT_PADDING_BYTES)):
         client = await RawClient.connect(
             path, nbd_codec.encode_client_flags(HandshakeFlag(flags)), name
@@ -486,7 +486,7 @@ async def test_export_name_with_and_without_padding(server: NbdServer, path: Pat
         assert nbd_codec.decode_export(head[: nbd_codec.EXPORT_INFO_BYTES]).size_bytes == 8 * MIB
         assert not any(head[nbd_codec.EXPORT_INFO_BYTES :])
         client.writer.write(
-            Request(Command.FLUSH, 5).pack() + Request(Command.DISCONNECT, 6).pack()
+            NbdRequest(NbdCommand.FLUSH, 5).pack() + NbdRequest(NbdCommand.DISCONNECT, 6).pack()
         )
         assert await client.reply() == nbd_codec.Reply(5)
         assert await client.read_until_closed() == b""
@@ -499,28 +499,28 @@ async def test_options_refused_do_not_end_the_handshake(server: NbdServer, path:
         (structured_reply, b"", OptionReply.ERR_UNSUP),
         (start_tls, b"", OptionReply.ERR_UNSUP),
         (0xFFFFFFFF, b"abc", OptionReply.ERR_UNSUP),
-        (Option.LIST, b"x", OptionReply.ERR_INVALID),
-        (Option.GO, b"", OptionReply.ERR_INVALID),
-        (Option.GO, b"\xff" * 6, OptionReply.ERR_INVALID),
-        (Option.INFO, InfoRequest("r1").pack() + b"x", OptionReply.ERR_INVALID),
-        (Option.INFO, b"\0\0\0\1\xff\0\0", OptionReply.ERR_INVALID),
-        (Option.GO, InfoRequest("r2").pack(), OptionReply.ERR_UNKNOWN),
+        (NbdOption.LIST, b"x", OptionReply.ERR_INVALID),
+        (NbdOption.GO, b"", OptionReply.ERR_INVALID),
+        (NbdOption.GO, b"\xff" * 6, OptionReply.ERR_INVALID),
+        (NbdOption.INFO, InfoRequest("r1").pack() + b"x", OptionReply.ERR_INVALID),
+        (NbdOption.INFO, b"\0\0\0\1\xff\0\0", OptionReply.ERR_INVALID),
+        (NbdOption.GO, InfoRequest("r2").pack(), OptionReply.ERR_UNKNOWN),
     ]
     for option, data, expected in refused:
         client.writer.write(nbd_codec.encode_option(option, data))
         assert (await client.option_reply())[0] == expected
     asked = InfoRequest("", (Info.NAME, Info.BLOCK_SIZE, 999))
-    client.writer.write(nbd_codec.encode_option(Option.GO, asked.pack()))
+    client.writer.write(nbd_codec.encode_option(NbdOption.GO, asked.pack()))
     replies = [await client.option_reply() for _ in range(4)]
     assert [reply for reply, _ in replies] == [OptionReply.INFO] * 3 + [OptionReply.ACK]
     assert replies[1][1] == b"\0\1r1"
-    client.writer.write(Request(Command.READ, 9, 0, 4).pack())
+    client.writer.write(NbdRequest(NbdCommand.READ, 9, 0, 4).pack())
     assert await client.reply() == nbd_codec.Reply(9)
     await client.close()
 
 
 async def test_abort_is_acknowledged(server: NbdServer, path: Path) -> None:
-    client = await RawClient.connect(path, CLIENT_FLAGS, nbd_codec.encode_option(Option.ABORT))
+    client = await RawClient.connect(path, CLIENT_FLAGS, nbd_codec.encode_option(NbdOption.ABORT))
     assert await client.option_reply() == (OptionReply.ACK, b"")
     assert await client.read_until_closed() == b""
 
@@ -528,9 +528,9 @@ async def test_abort_is_acknowledged(server: NbdServer, path: Path) -> None:
 BROKEN_HANDSHAKES = {
     "unknown client flags": b"\xff\xff\xff\xff",
     "bad magic": CLIENT_FLAGS + b"GET / HTTP/1.1\r\n",
-    "bytes of data": CLIENT_FLAGS + nbd_codec.encode_option(Option.GO, bytes(9000)),
-    "there is no export 'r2'": CLIENT_FLAGS + nbd_codec.encode_option(Option.EXPORT_NAME, b"r2"),
-    "not UTF-8": CLIENT_FLAGS + nbd_codec.encode_option(Option.EXPORT_NAME, b"\xff"),
+    "bytes of data": CLIENT_FLAGS + nbd_codec.encode_option(NbdOption.GO, bytes(9000)),
+    "there is no export 'r2'": CLIENT_FLAGS + nbd_codec.encode_option(NbdOption.EXPORT_NAME, b"r2"),
+    "not UTF-8": CLIENT_FLAGS + nbd_codec.encode_option(NbdOption.EXPORT_NAME, b"\xff"),
     "more than 256 options": CLIENT_FLAGS + nbd_codec.encode_option(99) * 300,
 }
 
@@ -566,7 +566,7 @@ async def test_random_bytes_do_no_harm(
     for _ in range(300):
         junk = bytearray(rng.randbytes(rng.randrange(200)))
         if rng.random() < 0.5:
-            request = Request(rng.randrange(8), 1, rng.randrange(9 * MIB), rng.randrange(BLOCK))
+            request = NbdRequest(rng.randrange(8), 1, rng.randrange(9 * MIB), rng.randrange(BLOCK))
             junk = bytearray(request.pack()) + junk
             junk[rng.randrange(len(junk))] ^= 1 << rng.randrange(8)
         client = await RawClient.connect(path, rng.choice(stages), bytes(junk))
@@ -587,19 +587,19 @@ async def test_refused_requests_leave_the_stream_in_step(
     client = await RawClient.connect_and_negotiate(path)
     size = backend.size_bytes
     refused = [
-        (Request(Command.READ, 1, size, 1), b"", errno.EINVAL),
-        (Request(Command.READ, 2, 0, proto.PAYLOAD_MAX_BYTES + 1), b"", errno.EINVAL),
-        (Request(Command.WRITE, 3, size - 1, 512), bytes(512), errno.ENOSPC),
-        (Request(Command.WRITE, 4, 0, 512, 1 << 15), bytes(512), errno.EINVAL),
-        (Request(Command.TRIM, 5, 1, size), b"", errno.EINVAL),
-        (Request(77, 6), b"", errno.EINVAL),
-        (Request(Command.FLUSH, 7, 512, 0, CommandFlag.FUA), b"", errno.EINVAL),
+        (NbdRequest(NbdCommand.READ, 1, size, 1), b"", errno.EINVAL),
+        (NbdRequest(NbdCommand.READ, 2, 0, proto.PAYLOAD_MAX_BYTES + 1), b"", errno.EINVAL),
+        (NbdRequest(NbdCommand.WRITE, 3, size - 1, 512), bytes(512), errno.ENOSPC),
+        (NbdRequest(NbdCommand.WRITE, 4, 0, 512, 1 << 15), bytes(512), errno.EINVAL),
+        (NbdRequest(NbdCommand.TRIM, 5, 1, size), b"", errno.EINVAL),
+        (NbdRequest(77, 6), b"", errno.EINVAL),
+        (NbdRequest(NbdCommand.FLUSH, 7, 512, 0, CommandFlag.FUA), b"", errno.EINVAL),
     ]
     for request, payload, expected in refused:
         client.writer.write(request.pack() + payload)
         assert await client.reply() == nbd_codec.Reply(request.cookie, expected)
     assert backend.calls == []
-    client.writer.write(Request(Command.FLUSH, 8).pack())
+    client.writer.write(NbdRequest(NbdCommand.FLUSH, 8).pack())
     assert await client.reply() == nbd_codec.Reply(8)
     await client.close()
 
@@ -630,7 +630,7 @@ async def test_misaligned_requests_are_refused(path: Path, backend: MemoryBacken
     ("data", "reason"),
     [
         (b"\0" * proto.REQUEST_BYTES, "bad magic"),
-        (Request(Command.WRITE, 1, 0, proto.PAYLOAD_MAX_BYTES + 1).pack(), "at most"),
+        (NbdRequest(NbdCommand.WRITE, 1, 0, proto.PAYLOAD_MAX_BYTES + 1).pack(), "at most"),
     ],
 )
 async def test_an_unparsable_request_drops_the_connection(
@@ -650,7 +650,7 @@ async def test_a_write_cut_short_is_never_begun(
     server: NbdServer, path: Path, backend: MemoryBackend, sent_bytes: int
 ) -> None:
     client = await RawClient.connect_and_negotiate(path)
-    whole = Request(Command.WRITE, 1, 0, MIB).pack() + b"x" * MIB
+    whole = NbdRequest(NbdCommand.WRITE, 1, 0, MIB).pack() + b"x" * MIB
     client.writer.write(whole[:sent_bytes])
     client.writer.write_eof()
     assert await client.read_until_closed() == b""

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mdcluster.md.embedded.nbd import protocol as proto
-from mdcluster.md.embedded.nbd.protocol import Command, CommandFlag, NbdProtocolError, Request
+from mdcluster.md.embedded.nbd.protocol import CommandFlag, NbdCommand, NbdProtocolError, NbdRequest
 from tests.support import nbd_codec
 from tests.support.nbd_codec import Reply
 
@@ -18,8 +18,8 @@ U64 = st.integers(0, (1 << 64) - 1)
 MIB = 1 << 20
 
 
-@given(st.builds(Request, U16, U64, U64, U32, U16))
-def test_requests_round_trip(request: Request) -> None:
+@given(st.builds(NbdRequest, U16, U64, U64, U32, U16))
+def test_requests_round_trip(request: NbdRequest) -> None:
     assert proto.decode_request(request.pack()) == request
 
 
@@ -66,34 +66,34 @@ def test_a_name_beyond_the_limit_is_refused() -> None:
 @pytest.mark.parametrize(
     ("request_", "expected"),
     [
-        (Request(Command.READ, 1, 0, MIB), 0),
-        (Request(Command.READ, 1, MIB - 512, 512), 0),
-        (Request(Command.READ, 1, MIB, 512), errno.EINVAL),
-        (Request(Command.READ, 1, (1 << 64) - 512, 1024), errno.EINVAL),
-        (Request(Command.READ, 1, 0, proto.PAYLOAD_MAX_BYTES + 512), errno.EINVAL),
-        (Request(Command.WRITE, 1, MIB - 512, 1024), errno.ENOSPC),
-        (Request(Command.WRITE_ZEROES, 1, 0, MIB + 512), errno.ENOSPC),
-        (Request(Command.TRIM, 1, 0, MIB + 512), errno.EINVAL),
-        (Request(Command.READ, 1, 1, 512), errno.EINVAL),
-        (Request(Command.WRITE, 1, 0, 511), errno.EINVAL),
-        (Request(Command.FLUSH, 1), 0),
-        (Request(Command.FLUSH, 1, 0, 512), errno.EINVAL),
-        (Request(Command.WRITE, 1, 0, 512, CommandFlag.FUA), 0),
-        (Request(Command.WRITE, 1, 0, 512, CommandFlag.NO_HOLE), errno.EINVAL),
-        (Request(Command.WRITE_ZEROES, 1, 0, 512, CommandFlag.NO_HOLE), 0),
-        (Request(Command.READ, 1, 0, 512, 1 << 9), errno.EINVAL),
-        (Request(5, 1, 0, 512), errno.EINVAL),
-        (Request(999, 1), errno.EINVAL),
+        (NbdRequest(NbdCommand.READ, 1, 0, MIB), 0),
+        (NbdRequest(NbdCommand.READ, 1, MIB - 512, 512), 0),
+        (NbdRequest(NbdCommand.READ, 1, MIB, 512), errno.EINVAL),
+        (NbdRequest(NbdCommand.READ, 1, (1 << 64) - 512, 1024), errno.EINVAL),
+        (NbdRequest(NbdCommand.READ, 1, 0, proto.PAYLOAD_MAX_BYTES + 512), errno.EINVAL),
+        (NbdRequest(NbdCommand.WRITE, 1, MIB - 512, 1024), errno.ENOSPC),
+        (NbdRequest(NbdCommand.WRITE_ZEROES, 1, 0, MIB + 512), errno.ENOSPC),
+        (NbdRequest(NbdCommand.TRIM, 1, 0, MIB + 512), errno.EINVAL),
+        (NbdRequest(NbdCommand.READ, 1, 1, 512), errno.EINVAL),
+        (NbdRequest(NbdCommand.WRITE, 1, 0, 511), errno.EINVAL),
+        (NbdRequest(NbdCommand.FLUSH, 1), 0),
+        (NbdRequest(NbdCommand.FLUSH, 1, 0, 512), errno.EINVAL),
+        (NbdRequest(NbdCommand.WRITE, 1, 0, 512, CommandFlag.FUA), 0),
+        (NbdRequest(NbdCommand.WRITE, 1, 0, 512, CommandFlag.NO_HOLE), errno.EINVAL),
+        (NbdRequest(NbdCommand.WRITE_ZEROES, 1, 0, 512, CommandFlag.NO_HOLE), 0),
+        (NbdRequest(NbdCommand.READ, 1, 0, 512, 1 << 9), errno.EINVAL),
+        (NbdRequest(5, 1, 0, 512), errno.EINVAL),
+        (NbdRequest(999, 1), errno.EINVAL),
     ],
 )
-def test_requests_are_checked(request_: Request, expected: int) -> None:
+def test_requests_are_checked(request_: NbdRequest, expected: int) -> None:
     found = proto.check_request(request_, size_bytes=MIB, read_only=False, align_bytes=512)
     assert found == expected
 
 
-@pytest.mark.parametrize("command", [Command.WRITE, Command.TRIM, Command.WRITE_ZEROES])
-def test_a_read_only_export_refuses_changes(command: Command) -> None:
-    request = Request(command, 1, 0, 512)
+@pytest.mark.parametrize("command", [NbdCommand.WRITE, NbdCommand.TRIM, NbdCommand.WRITE_ZEROES])
+def test_a_read_only_export_refuses_changes(command: NbdCommand) -> None:
+    request = NbdRequest(command, 1, 0, 512)
     assert (
         proto.check_request(request, size_bytes=MIB, read_only=True, align_bytes=1) == errno.EPERM
     )

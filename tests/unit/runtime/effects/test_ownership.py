@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
-from mdcluster.core.rules.copies.records import Finding
+from mdcluster.core.rules.copies.records import DiskFinding
 from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.runtime.effects import header_poll
 from mdcluster.runtime.effects.header_poll import HeaderPoller
@@ -81,7 +81,10 @@ async def test_a_check_reports_before_it_returns():
 @pytest.mark.parametrize("fault", ["hung", "unreadable", "failed", "unexpected", "replaced"])
 async def test_only_a_source_of_a_sync_must_be_proven_intact(monkeypatch, fault):
     source = "r0c" if fault == "failed" else "r0a"
-    verdicts = {"r0a": None if fault == "unreadable" else Finding.INTACT, "r0b": Finding.INTACT}
+    verdicts = {
+        "r0a": None if fault == "unreadable" else DiskFinding.INTACT,
+        "r0b": DiskFinding.INTACT,
+    }
     identities = {"r0a": "other" if fault == "replaced" else "r0a", "r0b": "r0b"}
     monkeypatch.setattr(header_poll, "read_superblock_and_headers", lambda path: (b"", []))
     monkeypatch.setattr(header_poll, "judge_metadata", lambda path, *_: verdicts[path])
@@ -99,7 +102,7 @@ async def test_only_a_source_of_a_sync_must_be_proven_intact(monkeypatch, fault)
 
 async def test_a_foreign_write_is_reported_as_a_record_and_as_the_released_text(monkeypatch):
     old_copy = ForeignWrite(ForeignWriteKind.OLD_COPY, "r0a is old")
-    verdicts = {"r0a": old_copy, "r0b": Finding.INTACT}
+    verdicts = {"r0a": old_copy, "r0b": DiskFinding.INTACT}
     monkeypatch.setattr(header_poll, "read_superblock_and_headers", lambda path: (b"", []))
     monkeypatch.setattr(header_poll, "judge_metadata", lambda path, *_: verdicts[path])
     monkeypatch.setattr(header_poll, "identity_of", str)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from mdcluster.tools.cli import grammar, values
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import Command, HelpRequest, Step
-from mdcluster.tools.cli.options import Mode, OptionKind, OptionSupport
+from mdcluster.tools.cli.options import CliMode, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS, SYNONYMS, option_by_letter
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.commands.create import create_args
@@ -385,15 +385,15 @@ def test_invalid_lines_are_explained(line: str, code: int, said: str) -> None:
 
 
 SAMPLE_LINE_BY_MODE = {
-    Mode.CREATE: "-C x -l1 -n2 a b",
-    Mode.BUILD: "-B x -l1 -n2 a b",
-    Mode.ASSEMBLE: "-A x",
-    Mode.MANAGE: "x -a a",
-    Mode.MISC: "-D x",
-    Mode.MONITOR: "-Fs",
-    Mode.GROW: "-G x -n3",
-    Mode.INCREMENTAL: "-I a",
-    Mode.AUTODETECT: "--auto-detect",
+    CliMode.CREATE: "-C x -l1 -n2 a b",
+    CliMode.BUILD: "-B x -l1 -n2 a b",
+    CliMode.ASSEMBLE: "-A x",
+    CliMode.MANAGE: "x -a a",
+    CliMode.MISC: "-D x",
+    CliMode.MONITOR: "-Fs",
+    CliMode.GROW: "-G x -n3",
+    CliMode.INCREMENTAL: "-I a",
+    CliMode.AUTODETECT: "--auto-detect",
 }
 REFUSED = [
     (option.name, mode)
@@ -437,15 +437,15 @@ def test_actions_that_are_refused_say_why(action: str) -> None:
 
 def test_the_option_table_is_consistent() -> None:
     assert not set(SYNONYMS) & set(OPTIONS)
-    assert {"create", "auto-detect"} <= set(OPTIONS) and set(Mode) <= set(OPTIONS)
+    assert {"create", "auto-detect"} <= set(OPTIONS) and set(CliMode) <= set(OPTIONS)
     for option in OPTIONS.values():
         assert set(option.refused_in) <= set(option.modes), option
         assert option.note or option.support is not OptionSupport.REFUSED, option
         assert not option.letter or any(
-            option_by_letter(option.letter, m) is option for m in Mode
+            option_by_letter(option.letter, m) is option for m in CliMode
         ), option
         if option.kind is OptionKind.ANY:
-            assert option.modes == tuple(Mode), option
+            assert option.modes == tuple(CliMode), option
 
 
 @pytest.mark.parametrize(

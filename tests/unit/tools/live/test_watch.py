@@ -32,7 +32,7 @@ from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.writer.waits import fencing_hint
 from mdcluster.tools.live import watch
-from mdcluster.tools.live.latency import Latency
+from mdcluster.tools.live.latency import MemberLatency
 from mdcluster.tools.live.screen import Screen
 from mdcluster.tools.live.watch_view import (
     WatchState,
@@ -118,7 +118,7 @@ def test_members_with_errors_come_first_then_the_slowest():
     arrays = (NAMED_ARRAYS[1]._replace(name="logs", members=tuple(members)),)
     a, b, c = (member.uuid for member in arrays[0].members[:3])
     found = [(a, "a", 1.0, 0), (a, "b", None, 0), (b, "a", 250.0, 0), (c, "a", 2.0, 3)]
-    scene = SCENE._replace(arrays=arrays, latencies=tuple(Latency(*one) for one in found))
+    scene = SCENE._replace(arrays=arrays, latencies=tuple(MemberLatency(*one) for one in found))
     assert render_window(scene, 100, 40).partition("Member latency by node\n")[2].splitlines()[
         :3
     ] == [

@@ -58,7 +58,7 @@ class World:
     def start(self, name, channels=PROGRAM, **setup):
         def deliver(_channel, _alert):
             if name in self.broken:
-                return retries.Failure("no relay")
+                return retries.DeliveryFailure("no relay")
             self.sent += name
             return None
 
