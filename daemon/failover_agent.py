@@ -61,7 +61,7 @@ def _take_lock(mailbox: Mailbox) -> None:
 
 
 def _reset_later() -> None:
-    host = guard.Host(Path("/"), os.kill, guard.output_of, time.monotonic, time.sleep)
+    host = guard.Host.real(Path("/"), os.kill)
     deadline.start_deadline(host, reboot=True, after_s=REBOOT_DEADLINE_S)
 
 

@@ -39,7 +39,7 @@ class Peers:
         runtime: Runtime,
         view: Callable[[], NodeView],
         on_peer_up: Callable[[NodeId, str], None],
-        key: KeyPair | None = None,
+        key: KeyPair | None,
     ) -> None:
         self._hello = hello
         self._runtime = runtime

@@ -45,7 +45,7 @@ _IFF_UP: Final = 1
 
 
 def guard_shutdown(watchdog: Path | None) -> None:
-    host = Host.real()
+    host = Host.real(Path("/"), os.kill)
     sigterm = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: sigterm.set())
     if not host.is_shutting_down():

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 
-from mdcluster.core.effects import Fence
+from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.events import Fenced, FencePending
-from mdcluster.core.model.fence_attempts import FenceAttempt
-from mdcluster.fence.attempts import attempt_of
+from mdcluster.core.model.fence_attempts import FenceAttempt, Result
+from mdcluster.core.rules.forecast.facts import Provider
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import Confirmed, FenceProvider, NotConfirmed
 
@@ -49,7 +49,7 @@ async def _try_providers(
                 result = await provider.fence(request)
         except TimeoutError:
             result = NotConfirmed(f"no answer within {provider.deadline_s:g} s")
-        if attempt := attempt_of(provider.name, request, result):
+        if attempt := _attempt_of(provider.name, request, result):
             attempts.append(attempt)
         if isinstance(result, Confirmed):
             evidence = f"{provider.name}: {result.evidence}"
@@ -66,3 +66,22 @@ async def _try_providers(
         tuple(device for said in answers for device in said.locked_out),
         any(said.host_up for said in answers),
     )
+
+
+def _attempt_of(name: str, request: Fence, answer: Confirmed | NotConfirmed) -> FenceAttempt | None:
+    """Return None if the answer says nothing about whether the method works.
+
+    Only the fence agent and reservations act on a node, so only they can fail. A provider that
+    merely waits says for how long. The core decides which failures to remember
+    (`writer/failed_fences.py`).
+    """
+    if name not in (Provider.AGENT, Provider.RESERVATION):
+        return None
+    if isinstance(answer, Confirmed) or answer.stopped:
+        return FenceAttempt(name, Result.WORKED)
+    if answer.retry_ms:
+        return FenceAttempt(name, Result.PROGRESSED) if answer.locked_out else None
+    # A path error is an outage of the storage, and a host that has restarted is left alone.
+    if answer.unreachable or request.successor_seen_ms != NEVER:
+        return None
+    return FenceAttempt(name, Result.FAILED, answer.why)

@@ -1,6 +1,5 @@
 """The guard's access to the host's files, signals, clock and systemd. Tests supply a fake host."""
 
-import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -9,7 +8,7 @@ from pathlib import Path
 from typing import Final, Self, TypeVar
 
 from mdcluster.host.blockdev import read_attribute
-from mdcluster.host.programs import output_of as output_of  # noqa: PLC0414
+from mdcluster.host.programs import output_of
 from mdcluster.scheduling.threads import start_call
 
 T = TypeVar("T")
@@ -27,7 +26,7 @@ class Host:
     _hanging_paths: set[Path] = field(default_factory=set)
 
     @classmethod
-    def real(cls, root: Path = Path("/"), kill: Callable[[int, int], None] = os.kill) -> Self:
+    def real(cls, root: Path, kill: Callable[[int, int], None]) -> Self:
         return cls(root, kill, output_of, time.monotonic, time.sleep)
 
     @property

@@ -92,7 +92,7 @@ class MeshListener:
         address_index: int,
         host: str,
         port: int,
-        key: KeyPair | None = None,
+        key: KeyPair | None,
         *,
         share: bool = False,
     ) -> None:

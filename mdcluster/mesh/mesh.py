@@ -72,10 +72,10 @@ class Mesh:
         on_up: OnUp,
         on_down: OnDown,
         level_refusal: Callable[[Hello], MeshRefusal | None],
-        committed_name: Callable[[str], str] = lambda _node: "",
+        committed_name: Callable[[str], str],
+        key: KeyPair | None,
         limits: MeshLimits | None = None,
         log: logging.Logger | None = None,
-        key: KeyPair | None = None,
     ) -> None:
         """`committed_name` returns the name that the cluster's state has for a node UUID, or ''.
         `level_refusal` returns why the cluster's stored feature level forbids a peer, or None."""

@@ -6,7 +6,7 @@ such as those that only record a sync's progress, are skipped.
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from typing import Final, Self
+from typing import Final, NamedTuple
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
@@ -20,15 +20,14 @@ from mdcluster.status.new_array import new_array_text
 DESCRIPTION_MAX_CHARS: Final = 768
 
 
-class Requesters(str):
-    """The requesters of a commit, joined by commas."""
+class Requesters(NamedTuple):
+    """The requesters of a commit. A user is USER@HOST, and a daemon is a node's name."""
 
-    users: tuple[str, ...]  # A user is USER@HOST, and a daemon is a node's name.
+    names: tuple[str, ...]
 
-    def __new__(cls, *names: str) -> Self:
-        self = super().__new__(cls, ", ".join(names))
-        self.users = tuple(name for name in names if "@" in name)
-        return self
+    @property
+    def users(self) -> tuple[str, ...]:
+        return tuple(name for name in self.names if "@" in name)
 
 
 class ChangeReporter:
@@ -77,8 +76,9 @@ class ChangeReporter:
         }
         boots = self._names_by_boot_id()
         proposers = (proposer_of(proposal, boots) for proposal in _new_proposal_ids(before, entry))
-        if by := Requesters(*dict.fromkeys(filter(None, proposers))):
-            facts["by"] = by[:NAME_MAX_CHARS]
+        by = Requesters(tuple(dict.fromkeys(filter(None, proposers))))
+        if by.names:
+            facts["by"] = ", ".join(by.names)[:NAME_MAX_CHARS]
         for key, text in texts:
             observe.notify("changed", {**facts, "key": key, "what": text[:DESCRIPTION_MAX_CHARS]})
         if isinstance(state, ArrayState) and isinstance(entry.state, ArrayState):

@@ -34,9 +34,6 @@ class IoTimeoutError(MdclusterError):
 
 
 THREADS_MAX = 128
-IDLE_THREADS_MAX = scheduler.IDLE_THREADS_MAX
-THREAD_START_PAUSE_S = scheduler.TICK_S
-THREAD_START_PAUSE_MAX_S = scheduler.TURN_MAX_S
 T = TypeVar("T")
 
 

@@ -156,10 +156,6 @@ def wait(command: Command, client: Client, output: Output) -> int:
     return code
 
 
-def wait_for_sync(name: str, client: Client, output: Output) -> bool:
-    return _wait(name, client, output).waited
-
-
 def _wait(name: str, client: Client, output: Output) -> WaitResult:
     from mdcluster.tools.render.progress import ProgressDisplay, make_progress  # noqa: PLC0415
 

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 
 from mdcluster.core.effects import Fence
-from mdcluster.fence.agent.logins import RETRY_MS, Logins
+from mdcluster.fence.agent.logins import Logins
 from mdcluster.fence.program import RunResult
 from mdcluster.scheduling.tasks import every
 
@@ -25,8 +25,6 @@ STATUS_OFF = 2
 POLL_S = 1.0
 RECHECK_OFF_MS = 30_000
 """The wait before a host reported as off is queried again. If really off, it has disconnected."""
-RETRY_FAILED_MS = RETRY_MS
-"""Failures are retried rarely, because failed logins can lock a power switch's account."""
 TURN_MS = 75_000
 """The default of `status_interval_ms`. Health and `--monitor` add half a minute, and an alert is
 due within two minutes."""

@@ -43,7 +43,6 @@ TWO_KEY_ARGUMENT = struct.Struct("=QQII")
 CONFLICT_STATUSES = (0x18, 0x83)
 """SCSI's and NVMe's status for a reservation conflict. NVMe's 0x83 appears before Linux 6.2."""
 _MAP_RELOAD_TIMEOUT_S = 30
-LIO_VENDOR = linux_target.VENDOR
 UNSUPPORTED_TEXT = "it does not support persistent reservations"
 
 

@@ -7,7 +7,6 @@ ROOT = Path(__file__).parents[3]
 TEXT_CLASSES = {
     "Refusal",  # a released refusal, whose code travels beside its text
     "Hint",  # a released message with its commands
-    "Requesters",  # released names for events and logs
     "CommandLine",  # a line that is printed without wrapping
 }
 

@@ -1,7 +1,7 @@
 """The daemon passes every safeguard that has a permissive default.
 
-Released classes get new arguments with a default, such as `is_only_daemon=lambda: True`, so mypy
-does not notice when the daemon stops passing one. This test finds all such defaults in the source:
+A safeguard should be a required argument. If it has a default, such as `lambda: True`, mypy does
+not notice when the daemon stops passing it. This test finds all such defaults in the source:
 
 * a constructor's argument whose default is None, or whose type is a function;
 * any other argument or dataclass field whose type is a function;
@@ -40,8 +40,7 @@ NEVER_PASSED = {
 }
 PASSED_WHERE_NEEDED = {
     "None is the value of a setting that these daemons leave unset": """
-        ControlServer.read_gid MdstatCopy.bind ReservationFence.abort Listener.key Mesh.key
-        Peers.key""",
+        ControlServer.read_gid""",
     "only the kernel driver has reservations": """
         embedded:DeviceRegistry.after_scan embedded:Executor.reservations""",
     "the default is strict, and keeps the deadline": """

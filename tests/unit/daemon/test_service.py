@@ -171,7 +171,7 @@ def test_a_reload_never_disconnects_a_live_node(
     monkeypatch.setattr(Mesh, "links", lambda _: links)
     runtime = cast(Runtime, SimpleNamespace(message=None))
     daemon = Service(place, SystemdNotifier())
-    peers = Peers(hello(1), file, place.own_node, runtime, cast(Any, None), cast(Any, None))
+    peers = Peers(hello(1), file, place.own_node, runtime, cast(Any, None), cast(Any, None), None)
     daemon._network = cast(startup.ClusterNetwork, SimpleNamespace(peers=peers))
     place.clusterips.write_text(text.replace(old, new))
     with pytest.raises(ConfigError, match=why):

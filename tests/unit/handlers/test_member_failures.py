@@ -72,7 +72,7 @@ class Node:
         observe.notify("member_failed", {"device": DISK.device, "why": why})
 
     def apply(self, before, after, by="n1"):
-        self.failures.on_change(before, after, Requesters(*by.split(", ")))
+        self.failures.on_change(before, after, Requesters(tuple(by.split(", "))))
         return [(one.cause, one.recent) for one in self.failures.of_array(after)]
 
 

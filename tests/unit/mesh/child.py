@@ -24,6 +24,8 @@ async def run(number: int, boot_count: int, peer: int, peer_port: int) -> None:
         on_up=lambda _: None,
         on_down=lambda *_: None,
         level_refusal=lambda _peer: None,
+        committed_name=lambda _: "",
+        key=None,
         limits=LIMITS,
     )
     await mesh.start()

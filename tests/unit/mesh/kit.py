@@ -100,6 +100,7 @@ class Node:
             on_up=self._on_up,
             on_down=self._on_down,
             level_refusal=lambda _peer: None,
+            committed_name=lambda _: "",
             limits=limits,
             log=log,
             key=key,
