@@ -61,7 +61,7 @@ def _take_lock(mailbox: Mailbox) -> None:
 
 
 def _reset_later() -> None:
-    host = guard.Host.real(Path("/"), os.kill)
+    host = guard.HostAccess.real(Path("/"), os.kill)
     deadline.start_deadline(host, reboot=True, after_s=REBOOT_DEADLINE_S)
 
 

@@ -8,7 +8,7 @@ import os
 from contextlib import suppress
 from typing import BinaryIO, Final
 
-from mdcluster.host.access import Host
+from mdcluster.host.access import HostAccess
 from mdcluster.host.processes import stat_fields
 
 log = logging.getLogger("mdcluster.daemon")
@@ -18,7 +18,7 @@ SYNC_WAIT_S: Final = 5.0
 POWER_OFF_WAIT_S: Final = 60.0
 
 
-def start_deadline(host: Host, *, reboot: bool, after_s: float | None = None) -> None:
+def start_deadline(host: HostAccess, *, reboot: bool, after_s: float | None = None) -> None:
     try:
         with (host.proc / "sysrq-trigger").open("wb", buffering=0) as sysrq:
             ready, not_ready = os.pipe()
@@ -39,7 +39,9 @@ def start_deadline(host: Host, *, reboot: bool, after_s: float | None = None) ->
     log.warning("this host will be %s if it is still up in %d s", action, after_s or DEADLINE_S)
 
 
-def count_down(host: Host, sysrq: BinaryIO, *, reboot: bool, after_s: float | None = None) -> None:
+def count_down(
+    host: HostAccess, sysrq: BinaryIO, *, reboot: bool, after_s: float | None = None
+) -> None:
     host.sleep(after_s or DEADLINE_S)
     sysrq.write(b"s")
     host.sleep(SYNC_WAIT_S)
@@ -49,7 +51,7 @@ def count_down(host: Host, sysrq: BinaryIO, *, reboot: bool, after_s: float | No
     sysrq.write(b"b")
 
 
-def _mark_as_essential(host: Host) -> None:
+def _mark_as_essential(host: HostAccess) -> None:
     """Begin this process's command line with "@", which makes systemd spare it."""
     with suppress(OSError), (host.proc / "self/mem").open("r+b", buffering=0) as memory:
         memory.seek(int(stat_fields(host.proc / "self")[45]))  # arg_start

@@ -25,7 +25,7 @@ from mdcluster.daemon.shutdown_guard.deadline import start_deadline
 from mdcluster.daemon.shutdown_guard.stalls import Stalls, StallWatch
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog.device import WatchdogDevice
-from mdcluster.host.access import Host
+from mdcluster.host.access import HostAccess
 from mdcluster.host.blockdev import read_attribute
 from mdcluster.host.processes import Process, ProcessRole, processes, stat_fields
 from mdcluster.md.kernel.abandon import ForcedIoFailure, gates_of
@@ -45,7 +45,7 @@ _IFF_UP: Final = 1
 
 
 def guard_shutdown(watchdog: Path | None) -> None:
-    host = Host.real(Path("/"), os.kill)
+    host = HostAccess.real(Path("/"), os.kill)
     sigterm = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: sigterm.set())
     if not host.is_shutting_down():
@@ -61,7 +61,7 @@ def guard_shutdown(watchdog: Path | None) -> None:
 class Guard:
     """systemd sends `sigterm` to all processes, after it has stopped or given up all units."""
 
-    def __init__(self, host: Host, sigterm: threading.Event, start_up_s: float) -> None:
+    def __init__(self, host: HostAccess, sigterm: threading.Event, start_up_s: float) -> None:
         self._host, self._sigterm = host, sigterm
         self._watch = StallWatch(host, start_up_s)
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
-from mdcluster.host.access import Host
+from mdcluster.host.access import HostAccess
 from mdcluster.host.blockdev import read_attribute
 from mdcluster.host.processes import entries, stat_fields, uninterruptible_tasks
 from mdcluster.md.kernel.abandon import blocks_io
@@ -45,7 +45,7 @@ class _Standstills(Generic[K]):
 
 
 class StallWatch:
-    def __init__(self, host: Host, start_up_s: float) -> None:
+    def __init__(self, host: HostAccess, start_up_s: float) -> None:
         self._host = host
         self._arrays, self._tasks = _Standstills[ArrayDir](), _Standstills[Path]()
         self._waiters, self._waited_s = _Standstills[Path](), dict[Path, float]()

@@ -17,7 +17,7 @@ READ_WAIT_S: Final = 2.0
 
 
 @dataclass(frozen=True)
-class Host:
+class HostAccess:
     root: Path
     kill: Callable[[int, int], None]
     run: Callable[..., str]

@@ -7,7 +7,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
-from mdcluster.host.access import Host
+from mdcluster.host.access import HostAccess
 from mdcluster.host.blockdev import read_attribute
 
 ESSENTIAL_UNITS: Final = frozenset(
@@ -61,7 +61,7 @@ def uninterruptible_tasks(process: Path) -> Iterator[Path]:
     return (task for task in entries(process / "task") if stat_fields(task)[:1] == ["D"])
 
 
-def processes(host: Host, role: ProcessRole) -> Iterator[Process]:
+def processes(host: HostAccess, role: ProcessRole) -> Iterator[Process]:
     own = (host.proc / "self").readlink().name
     for path in entries(host.proc):
         fields = stat_fields(path)
@@ -75,7 +75,7 @@ def processes(host: Host, role: ProcessRole) -> Iterator[Process]:
             yield Process(path, name, units)
 
 
-def _user_space_role(host: Host, path: Path, name: str, units: frozenset[str]) -> ProcessRole:
+def _user_space_role(host: HostAccess, path: Path, name: str, units: frozenset[str]) -> ProcessRole:
     command = host.try_read(path / "cmdline", Path.read_bytes) or b""
     # By systemd's convention, "@" marks root's daemons that the root file system needs.
     is_marked = command.startswith(b"@") and "\nUid:\t0\t" in read_attribute(path, "status")

@@ -11,7 +11,7 @@ from mdcluster.failover.model.names import spec_problems
 from mdcluster.failover.model.records import HostSetup, Spec
 from mdcluster.failover.parts.address import HeldAddress
 from mdcluster.failover.parts.layers import Layers, name_clashes
-from mdcluster.failover.parts.mounts import BindMount, Mount
+from mdcluster.failover.parts.mounts import BindMount, MountPart
 from mdcluster.failover.parts.part import Part, PartError
 from mdcluster.failover.parts.programs import Programs
 from mdcluster.failover.parts.units import Units
@@ -53,7 +53,7 @@ def parts_of(
         if spec.layers and chosen.has_layers:
             parts.append(Layers(host, commands, setup, spec))
         parts += [
-            (BindMount if one.is_bind else Mount)(host, commands, progress, one)
+            (BindMount if one.is_bind else MountPart)(host, commands, progress, one)
             for one in in_order(spec)
             if one.mount_point in chosen.points
         ]
@@ -74,7 +74,7 @@ async def stop_premature_units(parts: list[Part]) -> None:
 
     They would go on writing to the directory that the mount is about to hide.
     """
-    if any(isinstance(part, Mount) and not part.is_mounted for part in parts):
+    if any(isinstance(part, MountPart) and not part.is_mounted for part in parts):
         for part in parts:
             if isinstance(part, Units) and part.has_processes:
                 await part.stop()

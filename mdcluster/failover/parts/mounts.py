@@ -24,7 +24,7 @@ errors were left uncorrected."""
 _READ_ONLY_KINDS: Final = frozenset(("cramfs", "erofs", "iso9660", "romfs", "squashfs", "udf"))
 
 
-class Mount(Part):
+class MountPart(Part):
     def __init__(self, host: Host, commands: Commands, progress: Progress, volume: Volume) -> None:
         self._host, self._commands, self._volume = host, commands, volume
         self._spec, self._setup = progress.job.spec, progress.setup
@@ -182,7 +182,7 @@ class Mount(Part):
             await self._commands.run("umount", "--no-canonicalize", "--", self._point)
 
 
-class BindMount(Mount):
+class BindMount(MountPart):
     async def start(self) -> None:
         if self.is_mounted:
             return

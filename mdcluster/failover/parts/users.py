@@ -238,8 +238,8 @@ def _stack(host: Host, devices: Iterable[str]) -> Stack:
     return Stack(_guard_host(host), map(host.block_dir, devices))
 
 
-def _guard_host(host: Host) -> guard.Host:
-    return guard.Host.real(host.root, host.kill)
+def _guard_host(host: Host) -> guard.HostAccess:
+    return guard.HostAccess.real(host.root, host.kill)
 
 
 def _outside(users: list[Process], units: set[str]) -> list[Process]:

@@ -10,7 +10,7 @@ from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from mdcluster.host.access import Host
+from mdcluster.host.access import HostAccess
 from mdcluster.host.blockdev import partitions_and_holders, read_attribute
 from mdcluster.host.mounts import Mount, mounts_of, unescape
 from mdcluster.host.processes import Process, ProcessRole, entries, processes
@@ -29,7 +29,7 @@ _TARGET_ATTRIBUTES: Final = (
 class Stack:
     """Everything that stores its data on `arrays`, at the time of construction."""
 
-    def __init__(self, host: Host, arrays: Iterable["ArrayDir | Path"]) -> None:
+    def __init__(self, host: HostAccess, arrays: Iterable["ArrayDir | Path"]) -> None:
         self._host = host
         self._mounts = mounts_of(host.proc / "self")
         self._names = {array.name for array in arrays}

@@ -11,7 +11,7 @@ import pytest
 from mdcluster.daemon.shutdown_guard import guard
 from mdcluster.daemon.shutdown_guard.deadline import count_down, start_deadline
 from mdcluster.host import access as host_module
-from mdcluster.host.access import Host
+from mdcluster.host.access import HostAccess
 from mdcluster.md.kernel.abandon import ForcedIoFailure
 
 MOUNTS = r"""1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw
@@ -32,7 +32,7 @@ class FakeHost:
         self.root, self.now_s, self.deadline_set_s = root, 0, None
         self.signals, self.commands, self.outputs = [], [], {}
         self.sigterm = threading.Event()
-        self.host = Host(root, self._kill, self._run, lambda: self.now_s, self._sleep)
+        self.host = HostAccess(root, self._kill, self._run, lambda: self.now_s, self._sleep)
         self._each_poll, self._end_s = lambda: None, 0
         devices = {"md_a": "9:1", "md_b": "9:2", "dm-16": "254:16", "dm-17": "254:17"}
         for name, number in (devices | {"loop0": "7:0"}).items():

@@ -13,7 +13,7 @@ from mdcluster.failover.host import prober
 from mdcluster.failover.model.records import HostSetup, Job, Progress, Spec, Volume
 from mdcluster.failover.parts import file_system_watch
 from mdcluster.failover.parts.file_system_watch import FileSystemWatch
-from mdcluster.failover.parts.mounts import Mount
+from mdcluster.failover.parts.mounts import MountPart
 from mdcluster.failover.parts.part import PartError
 from tests.support.failover_host import FakeHost
 from tests.support.failover_rig import until
@@ -67,7 +67,7 @@ async def assert_answers(fake):
 async def stop_mount(fake, point):
     volume = Volume("data", point)
     job = Job("g", 1, Action.STOP, Spec((volume,)))
-    await Mount(
+    await MountPart(
         fake.host, fake, Progress(job, HostSetup(), devices=("/dev/md_data",)), volume
     ).stop()
 
