@@ -24,7 +24,7 @@ class NotConfirmed:
     """The incarnation is not known to be fenced yet. `retry_ms` is the time until that may change,
     or 0 if unknown. The later fields are copied into `FencePending`.
 
-    An answer with nothing but `why` counts as a failure of the method (`attempts.py`)."""
+    An answer with nothing but `why` counts as a failure of the method (`chain.py`)."""
 
     why: str
     retry_ms: int = field(default=0, compare=False)
