@@ -14,7 +14,7 @@ from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.core.model import refusal_texts
 from mdcluster.core.model.cures import Cure, cures_of
-from mdcluster.core.model.reasons import Refusal, ReplyState
+from mdcluster.core.model.reasons import ReplyState, as_refusal
 
 SOCKET_PATH = "/run/mdcluster/control.sock"
 SOCKET_ENV = "MDCLUSTER_SOCKET"
@@ -59,9 +59,7 @@ class Reply(NamedTuple):
         """The reason code of a refusal, or '' for any other reply."""
         if self.state is not ReplyState.REFUSED:
             return ""
-        if isinstance(self.text, Refusal):
-            return self.text.code
-        return refusal_texts.parse_refusal("", self.text).code
+        return as_refusal(self.text).code
 
 
 class EventLine(NamedTuple):

@@ -35,7 +35,6 @@ from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Change, FailureKind, NoteBadSectors, StartArray, StopArray
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import required_level
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
@@ -137,13 +136,7 @@ class Node:
         self.io_lease = IoLease(*base)
         self.connections = Connections(env, self.election, self.io_lease)
         self.upgrade = Upgrade(*base, self.connections)
-        self.suspensions = Suspensions(
-            env,
-            one_node_at_a_time=self.config.serial_suspend,
-            has_unique_serials=lambda: self.stable_state.cluster.supports(
-                Feature.UNIQUE_SUSPEND_SERIALS
-            ),
-        )
+        self.suspensions = Suspensions(env, one_node_at_a_time=self.config.serial_suspend)
         self.replica = Replica(
             env,
             self.stable_state,
@@ -170,9 +163,6 @@ class Node:
             may_lack_commits=self._start_number > 1,
             has_services=self.has_services,
             leave_records=self._stored_leave_records,
-            may_save_leave_records=lambda: self.stable_state.cluster.supports(
-                Feature.LEAVE_RECORDS
-            ),
         )
         self._services = LocalServices(
             env,

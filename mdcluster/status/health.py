@@ -369,7 +369,7 @@ def _single_point_of_failure(
         ends = Hint("you run ", add_mirror_command(state))
     elif state.suspect_ranges:
         text = f"a member may lack these sectors: {format_ranges(state.suspect_ranges)}"
-        ends = Hint("their repair has finished", _sync_prerequisite_text(state, view.cluster.level))
+        ends = Hint("their repair has finished", _sync_prerequisite_text(state))
     elif mirrors := mirrors_at_one_site(state):
         by = tuple(m.device for m in mirrors)
         text = f"site {mirrors[0].site} has every copy of some data, which would be lost with it"
@@ -400,11 +400,11 @@ def _needed_site_text(state: ArrayState, paths: Mapping[DeviceId, str]) -> str:
 
 
 def _degraded_advice(state: ArrayState, view: NodeView, absent: Container[DeviceId]) -> str:
-    states, level = {member.state for member in state.members}, view.cluster.level
+    states = {member.state for member in state.members}
     if state.snapshot is not None and state.degraded == 1:
         return Hint("you run ", with_syncs_allowed(state, mdcadm("--rejoin", state.snapshot.name)))
     if MemberState.RECOVERING in states or (state.sync_blocked and MemberState.SPARE in states):
-        return Hint("the recovery has finished", _sync_prerequisite_text(state, level))
+        return Hint("the recovery has finished", _sync_prerequisite_text(state))
     gone = (member.device for member in state.in_sync if member.device in absent)
     if not (state.running or survives_without(state, *gone)):
         return f"the last copy is found again, and gets a mirror; {overwritten.SEE_MANUAL}"
@@ -419,7 +419,7 @@ def _count_automatic_re_adds(state: ArrayState, view: NodeView) -> int:
 
     The writer's settings are unknown here, so assume that they equal this node's.
     """
-    if state.sync_blocked or not (state.running or is_unowned(state, view.cluster.level)):
+    if state.sync_blocked or not (state.running or is_unowned(state)):
         return 0
     policy = view.re_add_delay_ms, view.re_add_only_after_site_loss
     with_role = Return.BY_BITMAP, Return.BY_FULL_RECOVERY
@@ -427,10 +427,10 @@ def _count_automatic_re_adds(state: ArrayState, view: NodeView) -> int:
     return sum(first_re_add_delay_ms(member, *policy) is not None for member in covered)
 
 
-def _sync_prerequisite_text(state: ArrayState, level: int) -> str:
+def _sync_prerequisite_text(state: ArrayState) -> str:
     if state.sync_blocked:
         arguments = "--resume" if state.paused_since_s else "--readwrite", state.name
-    elif not (state.active or is_unowned(state, level)):
+    elif not (state.active or is_unowned(state)):
         arguments = start_arguments(state.name, exclusive=state.exclusive)
     else:
         return ""

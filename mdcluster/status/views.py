@@ -41,7 +41,6 @@ from mdcluster.control.verbs import Scope
 from mdcluster.core.liveness.failure_detector import WRITABLE_AGAIN_TEXT
 from mdcluster.core.model.array import ActiveSync, ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, NODE, Cure, Hint, mdcadm
-from mdcluster.core.model.features import FIRST_FEATURE_LEVEL
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
     ArrayId,
@@ -225,7 +224,7 @@ def _node_info(view: NodeView, state: LocalState, node: NodeId | None, name: str
     level = dict(view.levels).get(node, 0) if node is not None else 0
     version = dict(view.versions).get(node, "") if node is not None else ""
     return NodeInfo(
-        version="0.2" if level == FIRST_FEATURE_LEVEL else version,  # Release 0.2 sends no version.
+        version=version,
         feature_level=level,
         name=name,
         uuid=node or "",
@@ -380,7 +379,7 @@ def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
                 set_name=state.set_name,
                 stopped_here=is_stopped_here(view, state, scope),
                 exclusive=state.exclusive,
-                unowned=is_unowned(state, view.cluster.level),
+                unowned=is_unowned(state),
                 managed=reports.is_managed(failover_of(view.cluster, state.uuid)),
             )
             for state in array_states(view)
@@ -656,7 +655,7 @@ def _running_sync_info(
 def awaited_sync(view: NodeView, state: ArrayState, speeds: SyncSpeeds) -> SyncInfo | None:
     """Return the sync that `--wait` waits for, or None if the array is stopped, paused or
     read-only. A sync that was interrupted because no node runs the array still counts."""
-    can_progress = state.active or state.sync_only or is_sync_due(state, view.cluster.level)
+    can_progress = state.active or state.sync_only or is_sync_due(state)
     return sync_info(view, state, speeds) if can_progress and not state.sync_blocked else None
 
 

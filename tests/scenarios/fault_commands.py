@@ -195,7 +195,7 @@ class FaultCommands:
 
     def do_path_retry(self, ms: str) -> None:
         """`path-retry 5000` gives all hosts error gates that retry I/O for 5000 ms."""
-        for name in self.hosts:
+        for name in (x.name for x in self.hosts.values() if x.core):
             self._live(name).core.reconfigure(path_retry_ms=int(ms))
 
     def do_member_unreachable(self, name: str, array: str, device: str) -> None:
@@ -318,6 +318,11 @@ class FaultCommands:
     def do_level_max(self, name, level):
         """`level-max a 5` sets `feature_level_max` for the next start of a's daemon."""
         self.hosts[name].feature_level_max = int(level)
+
+    def do_stored_level(self, level: str) -> None:
+        """`stored-level 7` founds the cluster at this feature level, as an earlier release did.
+        Use it before any daemon starts. The level stays only while a node is missing."""
+        self.world.founding_level = int(level)
 
     def do_leases(self) -> None:
         """`leases` prints the feature level and the lease times in force on each node."""

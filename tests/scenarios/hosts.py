@@ -28,6 +28,7 @@ from tests.scenarios.script import ScenarioError
 from tests.scenarios.watchdog import Watchdog
 from tests.scenarios.world import STEP_MS, Envelope, World
 from tests.support.service_agent import AGENT_EFFECTS, ServiceAgent
+from tests.support.stored_levels import found_at_level
 
 IMMEDIATE_EFFECTS = (
     fx.SetTimer,
@@ -145,6 +146,8 @@ class Host(Md):
             leave_records=self.leave_records.values(),
         )
         self.core = Node(config, stored, self.world.now_ms)
+        if self.world.founding_level:
+            found_at_level(self.core, self.world.founding_level)
         self.submit(self.core.start())
         self.world.host_up(self)
         for array, device in self.still_blocked():

@@ -34,12 +34,13 @@ class WitnessStorage:
 
 class WitnessCommands:
     def do_witness(self, kind, option=""):
-        """`witness disk|etcd [last-man-standing]` silently starts all nodes with a witness, and
+        """`witness disk|etcd [last-man-standing]` silently starts all voters with a witness, and
         makes the first the writer."""
         before, first = len(self.out), next(iter(self.hosts))
         self.world.witness = WitnessStorage()
-        self.do_start(*self.hosts)
-        for host in self.hosts.values():
+        voters = [x.name for x in self.hosts[first].node_specs if not x.spectator]
+        self.do_start(*voters)
+        for host in map(self.hosts.get, voters):
             host.event(WitnessConfigured(Witness("w", kind, 0, option == "last-man-standing")))
         self.do_advance("9000")
         self.do_propose(first, "first-writer", "hand-over", first)

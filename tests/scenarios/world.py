@@ -114,6 +114,7 @@ class World:
         self.leave_records = []
         self.sites = {}  # the site of each host and disk, by name
         self.witness = None
+        self.founding_level: int | None = None  # set if an earlier release founds the cluster
         self.preemption = False
         self.preemption_aborts = True
         self.preempted = {}  # the time of each preemption in ms, by incarnation and disk

@@ -12,7 +12,6 @@ from mdcluster.core.model.changes import (
     StartArray,
     StopArray,
 )
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ZERO_VERSION
 from mdcluster.core.rules.copies import views
 from mdcluster.core.rules.geometry import survives_without
@@ -28,7 +27,6 @@ class Assembler:
     def __init__(self, world):
         self.world = world
         self._before_rollback = {}  # by path: the contents of a disk before its rollback
-        self._forced_without_record = {}  # by array: the old copy's disk, and the start's version
         self.clones = {}  # by host index and device: the version of the clone that the host sees
 
     def start_with_clone(self, state):
@@ -195,8 +193,6 @@ class Assembler:
             world.check.fail(f"(5) {state.name} starts with an old copy of {member.device}")
         world.event_counts["forced starts from an old copy"] += 1
         world.check.rolled_back(entry, member.role)
-        if not world.supports(Feature.OLD_COPIES):
-            self._forced_without_record[state.uuid] = world.disk_of(member.device), entry.version
 
     def heal(self):
         """Restore the current contents of rolled-back disks that keep an array from starting."""
@@ -207,7 +203,6 @@ class Assembler:
                 _overwrite(disk, newer)
                 disk.rolled_back = False
                 del self._before_rollback[path]
-        self._repeat_forced_starts()
         self._cure_late_adoptions()
 
     def _cure_late_adoptions(self):
@@ -223,15 +218,6 @@ class Assembler:
                 cure = FailMember(state.uuid, unclaimed[0], "by hand")
             if cure not in pending:
                 load.submit_command(cure)
-
-    def _repeat_forced_starts(self):
-        """Without `OLD_COPIES`, a new writer refuses the old copy until the start is repeated."""
-        world = self.world
-        is_idle = all(command.is_finished for command in world.workload.commands.values())
-        for uuid, (disk, version) in self._forced_without_record.items():
-            state = world.array(uuid)
-            if is_idle and state.active and not state.running and disk.newest_version < version:
-                self._start(state, force=True)
 
 
 def _is_starting(host, uuid):

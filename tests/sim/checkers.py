@@ -149,9 +149,6 @@ class Checkers:
                 self.fail(f"(2) two states of {entry.key} carry {entry.version}")
             return
         self.seen[key] = entry
-        held_level = self.world.quirks.level_held_by_last_host
-        if held_level and entry.key == CLUSTER_KEY and entry.state.level > held_level:
-            self.fail(f"the feature level is {entry.state.level}, but a host holds it")
         if self.world.held_level:
             self.world.held_level.check_entry(entry)
         newest = self.newest_seen.get(entry.key)

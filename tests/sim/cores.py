@@ -24,14 +24,13 @@ def node_core(host: Host) -> Node:
         window_max_sectors=quirks.window_max_blocks * BLOCK_SECTORS,
         window_start_sectors=min(8, quirks.window_max_blocks) * BLOCK_SECTORS,
     )
-    held_level = host is host.world.hosts[-1] and quirks.level_held_by_last_host
     config = NodeConfig(
         host.incarnation,
         host.name,
         host.world.timing,
         seed=host.world.seed * 64 + host.index * 8 + host.starts,
         cluster_name=CLUSTER_NAME,
-        feature_level_max=held_level or host.feature_level_max,
+        feature_level_max=host.feature_level_max,
         configured_timing=host.configured_timing,
         local_fault=quirks.local_fault,
         serial_suspend=quirks.serial_suspend,
@@ -54,4 +53,7 @@ def node_core(host: Host) -> Node:
         host.starts,
         leave_records=store.leave_records.values(),
     )
-    return Node(config, stored, host.clock_ms())
+    core = Node(config, stored, host.clock_ms())
+    if host.world.held_level:
+        host.world.held_level.prepare(core)
+    return core

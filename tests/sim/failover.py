@@ -171,7 +171,7 @@ class Failovers:
 
     def _may_be_writable(self):
         changes = (one.change for one in self.world.workload.commands.values())
-        return not self.cluster.supports(Feature.FAILOVER_RETRIES) or any(
+        return any(
             type(x) is SetFailoverMode or (type(x) is SetReadonly and not x.on) for x in changes
         )
 
@@ -252,7 +252,7 @@ class Failovers:
     def change(self):
         """Give a running group other addresses, units and arrays. Its owner may fail to do so."""
         group, rng = self.rng.choice(self.groups), self.rng
-        if not (group.ownership and self.cluster.supports(Feature.LIVE_CHANGES)):
+        if not group.ownership:
             return
         spare = [x for x in map(self.world.array, self.world.workload.arrays[:2]) if x]
         spare = [one for one in spare if one.uuid != group.key and rng.random() < 0.5]
@@ -394,7 +394,7 @@ def hold_of(seed):
     if Random(f"tie {seed}").random() < TIE_SHARE:
         return held_levels.draw(seed, Feature.TIE_BREAK_BIDS, may_restart=False)
     has_sites = Random(f"failover {seed}").random() < SITES_SHARE
-    return held_levels.draw(seed, Feature.FAILOVER, may_restart=not has_sites)
+    return held_levels.draw(seed, may_restart=not has_sites)
 
 
 def failover_config(seed):

@@ -1,11 +1,14 @@
-"""Clusters that hold an earlier feature level, and their upgrade in mid-run.
+"""Clusters that are stored at an earlier feature level, and their upgrade in mid-run.
 
-As the upgrade guide says, every host gets `feature_level_max`, and later loses it and restarts,
-one host at a time. Meanwhile the seed's usual faults and commands go on. These rules are checked:
+Every host has `feature_level_max`, and later loses it and restarts, one host at a time. Below the
+floor that setting holds nothing. There, an earlier release has founded the cluster, and a spectator
+is missing until the last host has been upgraded. Meanwhile the seed's usual faults and commands go
+on. These rules are checked:
 
-* The level does not rise while a voter holds it.
-* Until the level rises, no entry needs a higher one, so an earlier release could read the journals.
-* The level rises once no host holds it.
+* The level does not rise while a voter holds it, or while the spectator is missing.
+* Until the level rises, no entry needs more than that level or the floor, so the previous release
+  could read the journals.
+* The level rises once nothing holds it.
 """
 
 from __future__ import annotations
@@ -18,10 +21,17 @@ from typing import TYPE_CHECKING
 from mdcluster.core.messages import Message
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL, required_level
+from mdcluster.core.model.features import (
+    FIRST_FEATURE_LEVEL,
+    FLOOR_FEATURE_LEVEL,
+    MAX_FEATURE_LEVEL,
+    required_level,
+)
+from mdcluster.core.node import Node
 from mdcluster.runtime.loop import WIRE_CLASSES
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import FeatureLevelError
+from tests.support.stored_levels import found_at_level
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -30,7 +40,8 @@ if TYPE_CHECKING:
 SHARE = 0.2
 """The share of seeds that hold a level."""
 LEVELS = range(FIRST_FEATURE_LEVEL + 1, MAX_FEATURE_LEVEL)
-"""The levels that `feature_level_max` can hold."""
+"""The levels that a seed can begin at. The first is left out, since it has no committed timings."""
+MISSING_SPECTATOR = "missing"
 MINIMUM_COUNTS = {
     **{f"held at level {level}": 0.04 for level in LEVELS},
     "holds removed": 0.8,
@@ -38,6 +49,7 @@ MINIMUM_COUNTS = {
     "levels raised amid faults": 0.08,
     "levels held by one host": 0.03,
     "commits below the highest level": 10.0,
+    "commits that use the floor early": 1.0,
 }
 """The floors for each seed that holds a level."""
 
@@ -49,7 +61,7 @@ class Hold:
     level: int
     upgrade_after_us: int | None = None  # from the start of the faults; None means never
     pause_us: int = 0  # the time between two hosts' restarts
-    forgets_a_host: bool = False  # one host keeps the setting, so the level must stay
+    forgets_a_host: bool = False  # one host keeps the setting or stays missing, so the level stays
     order_seed: int = 0
 
 
@@ -74,9 +86,20 @@ class HeldLevel:
     def __init__(self, world: World, hold: Hold) -> None:
         self._world, self._hold = world, hold
         self._has_risen = False
+        self._is_spectator_missing = hold.level < FLOOR_FEATURE_LEVEL
         for host in world.hosts:
             host.feature_level_max = hold.level
         world.event_counts["held worlds"] = world.event_counts[f"held at level {hold.level}"] = 1
+
+    def prepare(self, core: Node) -> None:
+        """Give a starting daemon the history and the missing node of a cluster below the floor."""
+        if self._hold.level >= FLOOR_FEATURE_LEVEL:
+            return
+        found_at_level(core, self._hold.level)
+        nodes_below_level = core.upgrade.nodes_below_level
+        core.upgrade.nodes_below_level = lambda level: (
+            nodes_below_level(level) + [MISSING_SPECTATOR] * self._is_spectator_missing
+        )
 
     def begin_upgrade(self) -> None:
         hold, world = self._hold, self._world
@@ -88,6 +111,12 @@ class HeldLevel:
             world.event_counts["levels held by one host"] += 1
         for number, host in enumerate(hosts):
             world.after_us(hold.upgrade_after_us + number * hold.pause_us, self._release, host)
+        if not hold.forgets_a_host:
+            last_us = hold.upgrade_after_us + len(hosts) * hold.pause_us
+            world.after_us(last_us, self._drop_spectator)
+
+    def _drop_spectator(self) -> None:
+        self._is_spectator_missing = False
 
     def _release(self, host: Host) -> None:
         """Remove the setting. A daemon that is down reads that when it starts."""
@@ -102,22 +131,30 @@ class HeldLevel:
             self._has_risen = True
             world.event_counts["levels raised"] += 1
             world.event_counts["levels raised amid faults"] += world.in_fault_phase
-            for host in (x for x in world.hosts if x.feature_level_max == held):
+            if self._is_spectator_missing:
+                world.check.fail(f"the level is {state.level}, but a spectator is missing")
+            for host in self._holders():
                 if state.voter(host.node):
                     world.check.fail(f"the level is {state.level}, but {host.name} holds it")
                 # The mesh would refuse this host when it joins, and advise removing the setting.
                 world.after_us(1, self._release, host)
         if not self._has_risen:
             world.event_counts["commits below the highest level"] += 1
-            if (needed := required_level(entry)) > held:
+            needed = required_level(entry)
+            world.event_counts["commits that use the floor early"] += needed > held
+            if needed > max(held, FLOOR_FEATURE_LEVEL):
                 world.check.fail(f"level {held} is held, but an entry needs {needed}: {entry}")
+
+    def _holders(self) -> list[Host]:
+        level = self._hold.level
+        return [x for x in self._world.hosts if x.feature_level_max == level >= FLOOR_FEATURE_LEVEL]
 
     def unsettled_reasons(self) -> list[str]:
         world = self._world
-        is_held = any(host.feature_level_max < MAX_FEATURE_LEVEL for host in world.hosts)
+        is_held = self._is_spectator_missing or self._holders()
         if is_held or world.feature_level == MAX_FEATURE_LEVEL:
             return []
-        return [f"no host holds the feature level, but it is {world.feature_level}"]
+        return [f"nothing holds the feature level, but it is {world.feature_level}"]
 
 
 def as_received(message: Message, level: int) -> Message | None:

@@ -6,7 +6,6 @@ copies may then differ until a repair has covered them, but no acknowledged writ
 
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import FailMember, ReAddMember
-from mdcluster.core.model.feature_table import Feature
 from tests.sim.disks import BLOCKS
 from tests.sim.layout import layout_of
 
@@ -20,8 +19,6 @@ class LostBits:
         self._states = {}  # by array: the newest committed state
 
     def host_died(self, host):
-        if not self.world.supports(Feature.CRASH_DETAILS):
-            return  # Earlier levels have no repair after a crash, so they do not cover this.
         for array in host.md.arrays.values() if self.enabled else ():
             if array.bitmap and self.world.rng.random() < 0.7:
                 self._lose(array, array.recent_bits & ~array.sync_bits)

@@ -7,7 +7,6 @@ from random import Random
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import MoveFailover, SetDrained, SetFailover
 from mdcluster.core.model.failover import GuestState, Phase
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.rules.failover.guests import guests_off
 from tests.sim.failover import COMMANDS, FAULTS, HINDRANCES, Failovers
 from tests.sim.faults import SECOND_US
@@ -46,8 +45,6 @@ class Migrations(Failovers):
         self._keep_moving()
 
     def _services(self, volumes):
-        if not (self.cluster and self.cluster.supports(Feature.GUESTS)):
-            return model.Services(volumes)
         names = GUESTS[: self.rng.choice((1, 2, 3, 3))]
         return model.Services(volumes, guests=tuple(f"{x}-{volumes[0].array}" for x in names))
 
@@ -133,8 +130,7 @@ class Migrations(Failovers):
         self._submit(MoveFailover(group.key, self.rng.choice(self.world.hosts).name, has_guests))
 
     def drain_cold(self):
-        cold = self.cluster.supports(Feature.GUESTS)
-        self._submit(SetDrained(self._any_host().name, True, cold))
+        self._submit(SetDrained(self._any_host().name, True, cold=True))
 
     def change(self):
         group = self.rng.choice(self.groups)

@@ -76,6 +76,7 @@ from tests.sim import (
     splitting,
     sync_budget,
 )
+from tests.sim.held_levels import Hold
 from tests.sim.mdmodel import Md, MdArray
 from tests.sim.network import NetworkQuality
 from tests.sim.swarm import RunConfig
@@ -451,7 +452,8 @@ PLANTED: dict[str, PlantedBug] = {
         ((Feature.TIMED_WATCHDOG_FEEDS, "level", 7),),
         scenes.config_factory(
             scenes.late_feed,
-            quirks=Quirks(arrays_outlive_daemon=True, level_held_by_last_host=7),
+            hold=Hold(7),
+            **KERNEL,
             **LONG_WATCHDOG,
         ),
         "(7)",

@@ -24,7 +24,6 @@ from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
-from mdcluster.core.model.feature_table import Feature
 from tests.sim import (
     failover,
     gate_worlds,
@@ -67,18 +66,12 @@ def config_for_seed(seed):
 def hold_of(seed):
     """Return the seed's held feature level, if any. The cases are those of the function below."""
     if seed % SEED_MODULUS == 0:
-        return held_levels.draw(seed, Feature.WITNESS)
-    if seed % hiccups.SEED_MODULUS == 0:
+        return held_levels.draw(seed)
+    if any(seed % x.SEED_MODULUS == 0 for x in (hiccups, site_worlds, gate_worlds)):
         return held_levels.draw(seed, may_restart=False)
-    if seed % site_worlds.SEED_MODULUS == 0:
-        return held_levels.draw(seed, Feature.SITES, may_restart=False)
-    if seed % gate_worlds.SEED_MODULUS == 0:
-        return held_levels.draw(seed, Feature.ERROR_GATES, may_restart=False)
     if has_failovers(seed):
         return failover.hold_of(seed)
-    if seed % shutdown_worlds.SEED_MODULUS == 0:
-        return held_levels.draw(seed, Feature.LEAVE_RECORDS, may_restart=False)
-    return held_levels.draw(seed)
+    return held_levels.draw(seed, may_restart=seed % shutdown_worlds.SEED_MODULUS != 0)
 
 
 def config_without_hold(seed):

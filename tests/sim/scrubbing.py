@@ -5,7 +5,6 @@ A damaged copy keeps its number, so that only checks and repairs see the damage.
 
 from mdcluster.core.model.array import ArrayState, Mismatch, SyncKind
 from mdcluster.core.model.changes import BeginSync, TransferWriter
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.md.salvage import choose_copy
 from tests.sim.bad_sectors import UnreadableValue
 from tests.sim.disks import BLOCK_SECTORS
@@ -33,7 +32,6 @@ class ScrubModel:
         self.work = RequestedWork(world)
         self._states = {}  # by array: the newest committed state
         self._begun = {}  # by array: the first state of its latest check or repair by command
-        self._lists = {}  # by array: whether that check began at a level that lists mismatches
 
     def damage(self):
         """Damage one copy each of a few blocks."""
@@ -120,7 +118,6 @@ class ScrubModel:
             serial = (request or state).sync.serial
             if begun is None or begun.sync.serial != serial:
                 self._begun[state.uuid] = state
-                self._lists[state.uuid] = self.world.supports(Feature.MISMATCH_LISTS)
         elif begun and state.last_check not in (None, before.last_check):
             self._check_result(self._begun.pop(state.uuid), state, request)
 
@@ -144,10 +141,7 @@ class ScrubModel:
             old = [x for x in values.values() if isinstance(x, Damaged) and x.serial < sync.serial]
             if not old or len({content(x) for x in values.values()} - {None}) < 2:
                 continue
-            if sync.kind is SyncKind.CHECK and not self._lists[state.uuid]:
-                if not state.last_check.mismatched_sectors:
-                    world.check.fail(f"(6) a check has not counted the damage in block {block}")
-            elif sync.kind is SyncKind.CHECK:
+            if sync.kind is SyncKind.CHECK:
                 world.event_counts["mismatches listed"] += 1
                 if not _covers(state.mismatches, block):
                     world.check.fail(f"(6) a check has not listed the damage in block {block}")

@@ -8,7 +8,6 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from mdcluster.core.events import ClusteripsChanged, NodeSpec
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.syncs import ScrubPhase
 from mdcluster.core.rules.sync.unowned import is_sync_due
 from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing
@@ -351,7 +350,7 @@ class Run:
         state = self.world.array(uuid)
         if state is not None and state.released:
             return self.world.check.release_leftovers(uuid)
-        if state is not None and (state.sync_only or is_sync_due(state, self.world.feature_level)):
+        if state is not None and (state.sync_only or is_sync_due(state)):
             return [f"{uuid} is to be synced without an owner: {state}"]
         if state is None or not state.active:
             return []
@@ -363,7 +362,6 @@ class Run:
             is_due and 1 < len(state.in_sync) == state.raid_disks
         )
         unrecorded = state.block_bytes != self.world.quirks.block_bytes
-        unrecorded &= self.world.supports(Feature.BLOCK_SIZES)
         waits += [f"{uuid} has not recorded its block size"] * unrecorded
         waits += [f"{uuid} is to be repaired"] * (
             state.repair_sectors is not None or bool(state.suspect_ranges)

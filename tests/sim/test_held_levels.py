@@ -2,8 +2,6 @@
 
 import pytest
 
-from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.writer.upgrade_reconciler import UpgradeReconciler
 from tests.sim import held_levels
 from tests.sim.catching import assert_caught
@@ -17,21 +15,24 @@ def holding(hold):
     return lambda: RunConfig(hold=hold, fault_phase_us=5_000_000, settle_limit_us=10_000_000)
 
 
-_nodes_below_level = Upgrade.nodes_below_level
+_next_step = UpgradeReconciler.next_step
+
+
+def ignores_missing_nodes(self):
+    self._upgrade.nodes_below_level = lambda _: []
+    return _next_step(self)
+
 
 BUGS = {
-    "one_holder_is_outvoted": PlantedBug(
-        ((Upgrade, "nodes_below_level", lambda *args: _nodes_below_level(*args)[1:]),),
+    "missing_node_is_ignored": PlantedBug(
+        ((UpgradeReconciler, "next_step", ignores_missing_nodes),),
         holding(Hold(6, upgrade_after_us=1, pause_us=900_000, forgets_a_host=True)),
-        "holds it",
-    ),
-    "feature_is_used_too_early": PlantedBug(
-        ((Feature.FORMER_WRITERS, "level", 5),), holding(Hold(5)), "but an entry needs 6"
+        "a spectator is missing",
     ),
     "level_never_rises": PlantedBug(
         ((UpgradeReconciler, "next_step", lambda _: None),),
         holding(Hold(4, upgrade_after_us=1, pause_us=900_000)),
-        "no host holds the feature level",
+        "nothing holds the feature level",
     ),
 }
 
@@ -50,7 +51,6 @@ def test_the_seeds_of_ci_hold_every_level_and_upgrade_from_it():
 @pytest.mark.parametrize(
     "seed",
     [
-        2068,  # a host that still holds the level joins after the level has risen
         200815889,  # at level 4, the writer is lost in the middle of a forced start
         201004699,  # at level 8, a writer that has lost its storage wins a tie
     ],

@@ -35,8 +35,8 @@ def _returns_without_repair(state, member):
     return replace(_on_return(state, member), repair_sectors=state.repair_sectors)
 
 
-def _resumes_too_late(state, member, change, level):
-    member = _with_re_add_fields(state, member, change, level)
+def _resumes_too_late(state, member, change):
+    member = _with_re_add_fields(state, member, change)
     return replace(member, full_recovery=False, resume_sectors=0)
 
 

@@ -7,7 +7,6 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.model.changes import FailMember, ReleaseArray, RemoveMember, StopArray
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.upgrade import Upgrade
 from tests.sim.assembling import Assembler
 from tests.sim.catching import assert_caught
 from tests.sim.checkers import Checkers
@@ -35,12 +34,6 @@ def isolated_reader(run):
     world.after_us(2 * SECOND_US, world.hosts[writer].crash)
     world.after_us(2 * SECOND_US + 10_000, world.hosts[writer].boot)
     world.after_us(4 * SECOND_US, world.hosts[follower].crash)
-
-
-def last_host_restarts(run):
-    host = run.world.hosts[-1]
-    host.crash()
-    run.world.after_us(3 * SECOND_US, run.boot, host)
 
 
 def member_fails_in_resync(run):
@@ -203,6 +196,15 @@ def faulty_on_a_live_host(self, reader, member):
     return any(one.faulty for array in arrays for one in array.members if one.disk is member.disk)
 
 
+_on_duplicate = Suspensions._on_duplicate
+
+
+def duplicate_retries_the_range(self, present):
+    takes_turns, self._one_node_at_a_time = self._one_node_at_a_time, False
+    _on_duplicate(self, present)
+    self._one_node_at_a_time = takes_turns
+
+
 def always(value):
     return property(lambda self: value, lambda self, _: None)
 
@@ -277,7 +279,7 @@ REVERTED = {
         "holds writes of a failure",
     ),
     "duplicate_hold_moves_out_of_turn": PlantedBug(
-        ((Suspensions, "_has_unique_serials", always(lambda: False)),),
+        ((Suspensions, "_on_duplicate", duplicate_retries_the_range),),
         config_factory(
             member_fails_in_resync,
             arrays=0,
@@ -306,11 +308,6 @@ REVERTED = {
             quirks=Quirks(sync_stop_blocks_md=True),
         ),
         "holds writes of a failure",
-    ),
-    "absent_host_holds_no_level": PlantedBug(
-        ((Upgrade, "voters_and_array_users", lambda self: {}),),
-        config_factory(last_host_restarts, quirks=Quirks(level_held_by_last_host=5)),
-        "a host holds it",
     ),
     "removed_member_blocks_range_move": PlantedBug(
         ((Replica, "_fail_members_early", fail_early_only_with_faulty_member),),

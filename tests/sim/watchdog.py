@@ -2,7 +2,8 @@
 
 The device has its own clock and keeps running after the daemon dies. The kernel feeds it once more
 when the daemon is killed. A host may freeze between checking its deadline and feeding the device.
-If it thaws too late, the kill timer ends the daemon, unless its release lacks feature level 8.
+If it thaws too late, the kill timer ends the daemon, unless the stored feature level is below 8:
+any daemon may then be of a release without that timer.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.core.upgrade import offered_level
 from mdcluster.core.watchdog_wait import FEED_SLACK_MS
 
 TIMER_LEVEL = Feature.TIMED_WATCHDOG_FEEDS.level
@@ -79,8 +79,8 @@ class Watchdog:
 
     def _feed_unless_killed(self, kill_at_ms: int) -> None:
         """The kill takes effect only at the thaw, which makes the feed at the exit the latest."""
-        host, core = self.host, self.host.core
-        has_timer = offered_level(core.config, core.stable_state.cluster) >= TIMER_LEVEL
+        host = self.host
+        has_timer = self.world.feature_level >= TIMER_LEVEL
         if has_timer and host.clock_ms() >= kill_at_ms:
             host.crash()
             self.world.after_us(2_000_000, host.start_again)

@@ -95,7 +95,6 @@ class Quirks:
     chunk_blocks: int = 1  # the size of a bitmap chunk
     block_bytes: int = 512  # the logical block size that md gives every array
     window_max_blocks: int = 32
-    level_held_by_last_host: int | None = None  # that host's `feature_level_max`
     serial_suspend: bool = False  # hosts must move suspended ranges in turn (Linux before 6.7)
     range_move_blocks_md: bool = (
         False  # a failed write blocks md while a suspended range moves (raid10 before 6.7)

@@ -32,6 +32,7 @@ from mdcluster.core.messages import (
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState
 from mdcluster.core.model.changes import CreateArray, NewMember
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState, Voter, Witness
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ArrayId,
@@ -148,7 +149,7 @@ CREATE = CreateArray("new", "new", 1, 0, 0, 2, 8192, 128, DISKS, True, 0)
 
 
 class LargeWorld(World):
-    def __init__(self, arrays, level=4, *, peers_vote=True):
+    def __init__(self, arrays, level=MAX_FEATURE_LEVEL, *, peers_vote=True):
         super().__init__(tuple(f"r{n:03}" for n in range(arrays)), level=level)
         self.peers_vote = peers_vote
         self.events = type(self.events)(replace(up, level=level) for up in self.events)
@@ -176,7 +177,7 @@ class LargeWorld(World):
         return why
 
 
-def elected(arrays, level=4):
+def elected(arrays, level=MAX_FEATURE_LEVEL):
     world = LargeWorld(arrays, level)
     world.run(ELECTED_MS)
     world.drain()

@@ -111,7 +111,6 @@ class Departures:
         term: Callable[[], int] = lambda: 0,
         has_services: Callable[[ArrayId], bool] = lambda _: False,
         leave_records: Iterable[LeaveRecord] = (),  # uncommitted stops by past daemons
-        may_save_leave_records: Callable[[], bool] = lambda: False,
     ) -> None:
         """`quiesce` stops all resync I/O and returns whether it has ended. `join_epoch_in` returns
         the number of this node's current join of an array, or 0. `may_lack_commits` means that a
@@ -140,7 +139,6 @@ class Departures:
         self._last_io_errors: dict[ArrayId, tuple[events.MemberFailed, int]] = {}
         self._overwritten: dict[ArrayId, dict[DeviceId, ForeignWrite]] = {}
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # for a member's `FailMember`
-        self.may_save_leave_records = may_save_leave_records
         self.shutting_down = False
         self._has_services = has_services
         self._held_departures: dict[ArrayId, tuple[int, bool]] = {}  # `join_epoch` and `clean`
@@ -445,8 +443,8 @@ class Departures:
                 self._stop_array(array, force=not self._arrays_outlive_daemon)
 
     def on_shutdown_timer(self) -> None:
-        left = tuple(self._uncommitted_leaves.values()) if self.may_save_leave_records() else ()
-        left = tuple(record for record in left if not self._has_services(record.array))
+        records = self._uncommitted_leaves.values()
+        left = tuple(record for record in records if not self._has_services(record.array))
         self._env.emit(ShutdownComplete(self._arrays_left_running(), left))
 
     def _arrays_left_running(self) -> tuple[ArrayId, ...]:

@@ -10,7 +10,6 @@ from mdcluster.core.env import Env
 from mdcluster.core.events import WritesCounted
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.model.changes import BumpEventCount
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, CommitVersion
 from mdcluster.core.quorum.stable_state import StableState
 
@@ -47,4 +46,4 @@ class RefreshRequests:
         state = self._stable_state.array(array)
         writes = state is not None and not state.readonly and self._env.me in state.running
         has_room = len(self._proposer.pending) < PENDING_MAX
-        return writes and has_room and self._stable_state.cluster.supports(Feature.REFRESH_REQUESTS)
+        return writes and has_room

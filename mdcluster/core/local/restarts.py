@@ -1,4 +1,4 @@
-"""Announced restarts of a daemon whose arrays keep running (feature level 6).
+"""Announced restarts of a daemon whose arrays keep running.
 
 A stopping daemon commits a `Restart` with a time window. While the cluster entry has that record,
 no writer powers off or preempts the host until it has been silent for the whole window. Writers
@@ -15,7 +15,6 @@ from mdcluster.core.events import RestartRequested
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.model.changes import SetRestart
 from mdcluster.core.model.cluster import Restart
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.quorum.stable_state import StableState
 
@@ -47,7 +46,7 @@ class RestartAnnouncer:
         leaves_arrays = (
             self._arrays_outlive_daemon and self._env.me in self._stable_state.running_incarnations
         )
-        if leaves_arrays and self._stable_state.cluster.supports(Feature.ANNOUNCED_RESTARTS):
+        if leaves_arrays:
             self._has_announced = True
             self._proposer.propose_internal(
                 SetRestart(Restart(self._env.me, self._start_number, ev.window_ms)), on_outcome

@@ -17,7 +17,7 @@ the final lifting. Any answer ends a node's turn, so it answers duplicates witho
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from mdcluster.core.effects import SetSuspendedRange
@@ -65,15 +65,7 @@ class _Request:
 class Suspensions:
     """Suspends the ranges that the writer asks for, and confirms each once it has drained."""
 
-    def __init__(
-        self,
-        env: Env,
-        *,
-        one_node_at_a_time: bool = False,
-        has_unique_serials: Callable[[], bool] = lambda: True,
-    ) -> None:
-        """`has_unique_serials` returns whether every request gets a new serial (level 3 on)."""
-        self._has_unique_serials = has_unique_serials
+    def __init__(self, env: Env, *, one_node_at_a_time: bool = False) -> None:
         self._env = env
         self._one_node_at_a_time = one_node_at_a_time
         self._requests: dict[ArrayId, _Request] = {}
@@ -120,7 +112,7 @@ class Suspensions:
             return  # `on_range_suspended` will answer when the driver has finished
         if present.confirmed:
             self._ack(present, "")
-        elif present.problem and self._one_node_at_a_time and self._has_unique_serials():
+        elif present.problem and self._one_node_at_a_time:
             self._ack(present, present.problem)
         else:
             self._move_range(

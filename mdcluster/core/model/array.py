@@ -9,7 +9,6 @@ from enum import StrEnum
 from typing import ClassVar
 
 from mdcluster.core.model import syncs
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
@@ -299,7 +298,7 @@ class ArrayState:
 class LeaveRecord:
     """A daemon's note on disk that it stopped an array and exited before the stop was committed."""
 
-    SINCE: ClassVar[int] = Feature.LEAVE_RECORDS.level
+    SINCE: ClassVar[int] = 5
     array: ArrayId
     incarnation: Incarnation
     join_epoch: int  # identifies the start of the array, as in `BitmapSlot`

@@ -10,7 +10,6 @@ from typing import ClassVar
 from mdcluster.core.model import failover
 from mdcluster.core.model.array import ArrayState, Mismatch, SyncKind
 from mdcluster.core.model.cluster import ClusterState, Restart, Witness
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
@@ -373,7 +372,7 @@ class CancelRepair:
 
 @dataclass(frozen=True, slots=True)
 class RaiseBlockSize:
-    SINCE: ClassVar[int] = Feature.BLOCK_SIZES.level
+    SINCE: ClassVar[int] = 5
     array: ArrayId
     block_bytes: int
 
@@ -491,7 +490,7 @@ class RemoveVoter:
 class SetWitness:
     """Add or remove the witness, or change its votes by one. The writer proposes each step."""
 
-    SINCE: ClassVar[int] = Feature.WITNESS.level
+    SINCE: ClassVar[int] = 3
     witness: Witness | None
 
 
@@ -513,7 +512,7 @@ class ForgetArray:
 class SetRestart:
     """Announce a restart of the proposer's daemon. A `window_ms` of 0 cancels the announcement."""
 
-    SINCE: ClassVar[int] = Feature.ANNOUNCED_RESTARTS.level
+    SINCE: ClassVar[int] = 6
 
     restart: Restart
 
@@ -533,7 +532,7 @@ class SetSyncBudget:
 class ForgetWriter:
     """Drop a former writer from the cluster entry, once none of its metadata writes can land."""
 
-    SINCE: ClassVar[int] = Feature.FORMER_WRITERS.level
+    SINCE: ClassVar[int] = 6
 
     incarnation: Incarnation
 
@@ -571,7 +570,7 @@ class Reconfigure:
 
 @dataclass(frozen=True, slots=True)
 class SetFailover:
-    """Create or update a failover. Below feature level 9, a running one keeps its services."""
+    """Create or update a failover."""
 
     SINCE: ClassVar[int] = 7
     config: failover.FailoverConfig
@@ -618,7 +617,7 @@ class AdvanceFailover:
 class RecordFence:
     """Remember that a fencing method has failed on a node, or forget it. The writer proposes it."""
 
-    SINCE: ClassVar[int] = Feature.REMEMBERED_FAILURES.level
+    SINCE: ClassVar[int] = 9
     node: str
     provider: str
     failure: str  # '' forgets the method's failure
@@ -628,7 +627,7 @@ class RecordFence:
 class ClearFailures:
     """Forget the failed starts on a node, and the failed fences of it (--clear-failures)."""
 
-    SINCE: ClassVar[int] = Feature.REMEMBERED_FAILURES.level
+    SINCE: ClassVar[int] = 9
     node: str
 
 

@@ -70,7 +70,7 @@ class SyncBudget:
 class FailedFence:
     """A fencing method has acted on a node without success, and has not succeeded there since."""
 
-    SINCE: ClassVar[int] = Feature.REMEMBERED_FAILURES.level
+    SINCE: ClassVar[int] = 9
 
     node: str  # the name of the node that was to be fenced
     provider: str  # 'agent' or 'reservation'

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, Final
 
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import ArrayId, Incarnation, Text
 
@@ -22,8 +21,7 @@ CHANGES_MAX: Final = 4
 """The most running failovers that can change at once. Each of them stores two lists of services."""
 DETAIL_BYTES_MAX: Final = 240
 FAILURES_MAX: Final = 4
-"""The most failures that a failover lists. Below feature level 8, the writer gives up at this
-many."""
+"""The most failures that a failover lists."""
 _EPOCHS_PER_RESTART: Final = 1 << 40
 
 
@@ -203,7 +201,7 @@ class Migration:
 @dataclass(frozen=True, slots=True)
 class Failover:
     TAG: ClassVar[str] = "Group"
-    SINCE: ClassVar[int] = Feature.FAILOVER.level
+    SINCE: ClassVar[int] = 7
 
     config: FailoverConfig
     mode: Mode = Mode.AUTOMATIC

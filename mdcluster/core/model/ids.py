@@ -21,8 +21,8 @@ ARRAYS_MAX = 512
 ARRAYS_PER_MESSAGE_MAX = 64
 """Up to this many arrays, all entries together fit into one message."""
 MEMBERS_MAX = 32
-TOMBSTONES_MAX = 128
-"""The number of tombstones that the cluster entry keeps below feature level 4."""
+TOMBSTONES_MAX = 2 * ARRAYS_MAX
+"""The number of tombstones that the cluster entry keeps."""
 
 RECENT_PROPOSALS_MAX = 64
 """How many proposal IDs an entry keeps, so that a retried proposal is not executed twice."""

@@ -4,7 +4,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar
 
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 
 
@@ -22,7 +21,7 @@ class ScrubPhase(StrEnum):
 class Scrub:
     """The latest check or repair by command, unless it is complete. It outlasts its syncs."""
 
-    SINCE: ClassVar[int] = Feature.LASTING_SCRUBS.level
+    SINCE: ClassVar[int] = 7
     repairs: bool
     position_sectors: int
     started_s: int
@@ -48,7 +47,7 @@ class Scrub:
 class LastingTrust:
     """The trust of a repair that has ended while copies may still differ (`sync/trust.py`)."""
 
-    SINCE: ClassVar[int] = Feature.LASTING_TRUST.level
+    SINCE: ClassVar[int] = 8
     number: int  # the trusted member's
     size_sectors: int  # Space that a later growth adds has no disputed data.
     is_withdrawn: bool = False  # It ends with the syncs that follow a crash.

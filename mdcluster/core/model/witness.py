@@ -4,7 +4,6 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from mdcluster.core.model.cluster import Entry
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import U32, ArrayId, CommitVersion, DeviceId, NodeId
 
@@ -13,7 +12,7 @@ from mdcluster.core.model.ids import U32, ArrayId, CommitVersion, DeviceId, Node
 class Bid:
     """A node that hears no writer is alive, and would be elected if the witness were free."""
 
-    SINCE: ClassVar[int] = Feature.TIE_BREAK_BIDS.level
+    SINCE: ClassVar[int] = 8
 
     boot_id: str
     has_carrier: bool

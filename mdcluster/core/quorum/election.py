@@ -293,7 +293,7 @@ class Election:
             self._check_pre_votes()
         elif self._attempts > SEND_VOTERS_AFTER_ATTEMPTS and self._stable_state.is_bootstrapped:
             # The refusing node may not know that this node is a voter, so send it the voter set.
-            # The set travels in a `Vote` that is not granted, because old releases ignore those.
+            # The set travels in a `Vote` that is not granted, so it counts as no vote.
             entry = self._stable_state.entries[CLUSTER_KEY]
             self._env.send(sender.node, Vote(msg.term, False, "", (entry,), ()))
 

@@ -11,7 +11,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
 
 ENTRIES_PER_PART = ARRAYS_PER_MESSAGE_MAX + 8
-"""The most entries in one `Vote`. Clusters below feature level 4 never have more entries."""
+"""The most entries in one `Vote`."""
 
 
 def split(vote: Vote) -> list[Vote]:

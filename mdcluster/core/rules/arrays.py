@@ -30,8 +30,6 @@ from mdcluster.core.model.cures import (
     start_arguments,
     stop_arguments,
 )
-from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import (
     MEMBERS_MAX,
     NODES_MAX,
@@ -53,7 +51,6 @@ from mdcluster.core.rules.forks import keep_other_half, resolves_fork
 from mdcluster.core.rules.geometry import (
     awaits_re_add,
     has_redundancy,
-    mirror_sets,
     shares_last_copy,
     survives_without,
 )
@@ -92,7 +89,6 @@ class _ChangeContext:
     prepared: tuple[Incarnation, ...]  # the incarnations that are ready to run the array
     force: bool
     on_members: CommitVersion  # the version known to be on all members
-    level: int = MAX_FEATURE_LEVEL
 
 
 def apply_change(
@@ -104,16 +100,15 @@ def apply_change(
     force: bool = False,
     on_members: CommitVersion = ZERO_VERSION,
     now_s: int = 0,
-    level: int = MAX_FEATURE_LEVEL,
 ) -> ArrayState | Refused:
     """Return the new state, the same object if nothing changes, or a refusal.
 
     `others` are the cluster's other arrays, across which names and devices must be unique.
     `prepared` are the incarnations that are ready to run a new or starting array. Every non-faulty
     member's superblock has at least version `on_members`. `now_s` is the Unix time for
-    `updated_s`. `level` is the cluster's feature level, which the new state must not exceed.
+    `updated_s`.
     """
-    context = _ChangeContext(tuple(others), prepared, force, on_members, level)
+    context = _ChangeContext(tuple(others), prepared, force, on_members)
     result: ArrayState | str
     if isinstance(change, changes.CreateArray):
         result = _create(state, change, context)
@@ -137,8 +132,8 @@ def apply_change(
         return Refused(result)
     if result is state:
         return state
-    result = scrubs.follow(state, _apply_consequences(result, level), change, level)
-    result = trust.follow(state, result, change, level)
+    result = scrubs.follow(state, _apply_consequences(result), change)
+    result = trust.follow(state, result, change)
     if problems := validate(result):
         return Refused(f"{result.name}: {INVALID_STATE_MESSAGE}: {'; '.join(problems)}")
     return replace(result, updated_s=now_s) if now_s else result
@@ -171,7 +166,7 @@ def _start(
 ) -> ArrayState | str:
     if change.readonly and state.running and not state.readonly:
         return Hint(f"{state.name} is already running; run ", mdcadm("--readonly", state.name))
-    if change.sync_only and (state.active or not unowned.is_unowned(state, context.level)):
+    if change.sync_only and (state.active or not unowned.is_unowned(state)):
         return f"{state.name} has an owner, is shared, or was stopped"
     started = mark_started_on(state, change.node)
     if change.sync_only or state.kept_stopped:
@@ -189,8 +184,7 @@ def _start(
 def _stop(
     state: ArrayState, change: changes.StopArray, context: _ChangeContext
 ) -> ArrayState | str:
-    everywhere = change.node is None and Feature.UNOWNED_SYNCS.exists_at(context.level)
-    if everywhere and state.exclusive and not state.kept_stopped:
+    if change.node is None and state.exclusive and not state.kept_stopped:
         state = replace(state, kept_stopped=True)
     if not state.active:
         return state
@@ -438,18 +432,7 @@ def _end_incarnation(
         ended = _reserve_dirty_slots(ended)
     if change.lost_bits:
         ended = crash_repair.after_bitmap_loss(ended, change.unsent_failures)
-    if Feature.SITES.exists_at(context.level):
-        return site_loss.mark_site_loss(ended, change.unsent_failures)
-    # With only one copy left, a faulty member may have a write that the survivor has no bit for.
-    return ended if _is_fully_redundant(state) else _require_full_recovery(ended)
-
-
-def _is_fully_redundant(state: ArrayState) -> bool:
-    in_sync_roles = frozenset(m.role for m in state.in_sync)
-    return all(
-        len(in_sync_roles & roles) > 1
-        for roles in mirror_sets(state.level, state.layout, state.raid_disks)
-    )
+    return site_loss.mark_site_loss(ended, change.unsent_failures)
 
 
 def _without_incarnation(
@@ -478,7 +461,7 @@ def _fail_member(
     if member.state is MemberState.FAULTY:
         overrules = member.io_error and not change.io_error  # `--fail` disables automatic re-adds
         return state.with_member(replace(member, io_error=False)) if overrules else state
-    if change.bad_sectors and Feature.BAD_SECTORS.exists_at(context.level):
+    if change.bad_sectors:
         member = bad_sectors.with_bad_sectors(state, member, change.bad_sectors)
     if not survives_without(state, change.device):
         return Refusal(
@@ -488,7 +471,7 @@ def _fail_member(
             with_way_back(_recover_first_hint(state), state),
         )
     failed = replace(
-        re_add.with_re_add_fields(state, member, change, context.level),
+        re_add.with_re_add_fields(state, member, change),
         role=-1,
         state=MemberState.FAULTY,
         recovery_sectors=0,
@@ -498,7 +481,7 @@ def _fail_member(
         io_error=change.io_error,
     )
     may_return = change.io_error and not change.rewritten
-    if member.role < 0 and may_return and Feature.RE_ADD_RECORDS.exists_at(context.level):
+    if member.role < 0 and may_return:
         failed = returns.as_failed_spare(failed)
     if failed.bitmap_covered:  # a dead node's last bits may have reached only this member
         state = _reserve_dirty_slots(state)
@@ -625,8 +608,7 @@ def _re_add(
         state = replace(state, members=members, removed=removed)
     if change.write_mostly is not None:
         member = replace(member, write_mostly=change.write_mostly)
-    if Feature.RE_ADD_RECORDS.exists_at(context.level):
-        member = replace(member, version_at_re_add=context.on_members)
+    member = replace(member, version_at_re_add=context.on_members)
     if role < 0:
         return state.with_member(
             replace(member, state=MemberState.SPARE, io_error=False, site_loss=False)
@@ -694,11 +676,11 @@ def _no_such_device(state: ArrayState, device: DeviceId, verb: str) -> str:
 # --- automatic consequences of every change ------------------------------------------------------
 
 
-def _apply_consequences(state: ArrayState, level: int) -> ArrayState:
+def _apply_consequences(state: ArrayState) -> ArrayState:
     state = keep_started_only_on_owners(state)
     if not state.running:
         state = trust_bitmap(complete_resize(state))  # no node can still use the old size or bitmap
-    state = mismatches.clip_to_array(bad_sectors.clip_to_array(state, level), level)
+    state = mismatches.clip_to_array(bad_sectors.clip_to_array(state))
     state = _activate_spares(_expire_bitmap_re_adds(state))  # An expired member holds no role.
     state = end_obsolete_sync(_free_unneeded_slots(_expire_bitmap_re_adds(state)))
     return crash_repair.clear_finished_repair(re_add.clear_re_add_fields(state))

@@ -1,8 +1,8 @@
 """Rules for re-adding a failed member by the bitmaps, and the role that it gets.
 
 * The bitmaps record a failed member's missed writes until every role is filled again, when md
-  clears bits (raid1.c, `R1BIO_Degraded`). A raid10 member must return to its own role, which is
-  recorded from feature level 5 on.
+  clears bits (raid1.c, `R1BIO_Degraded`). A raid10 member must return to its own role, which
+  releases before 0.5 did not record.
 * A member that fails during its recovery keeps its progress. It later gets the dirty chunks and,
   if the recovery was a full one, everything from `resume_sectors` on.
 * After a crash, an `unverified` member may differ in chunks that have no bit (`crash_repair.py`),
@@ -16,7 +16,6 @@ from dataclasses import replace
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies import returns
@@ -27,12 +26,8 @@ from mdcluster.core.rules.snapshots import assignable_roles
 from mdcluster.core.rules.sync import bad_sectors
 
 
-def with_re_add_fields(state: ArrayState, member: Member, change: FailMember, level: int) -> Member:
+def with_re_add_fields(state: ArrayState, member: Member, change: FailMember) -> Member:
     resyncs, dirty = state.resync_sectors is not None, any(slot.dirty for slot in state.slots)
-    if not Feature.RE_ADD_RECORDS.exists_at(level):
-        # Dirty slots forbid a bitmap re-add, unless no node runs the array: all crashed together.
-        equal = member.state is MemberState.IN_SYNC and not (resyncs or (dirty and state.running))
-        return replace(member, bitmap_covered=equal and not change.rewritten)
     site_loss = member.site_loss or change.site_loss or (change.io_error and dirty)
     member = replace(member, site_loss=site_loss)
     unused = member.replacement or member.role < 0

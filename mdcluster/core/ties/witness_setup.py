@@ -13,7 +13,6 @@ from mdcluster.core.events import WitnessConfigured
 from mdcluster.core.messages import WitnessReport
 from mdcluster.core.model.changes import SetWitness
 from mdcluster.core.model.cluster import ClusterState, Witness
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
@@ -108,7 +107,7 @@ class WitnessSetup:
     def reconcile(self, commits: Commits) -> None:
         own, cluster = self._own_report(), self._stable_state.cluster
         pipeline = commits.pipelines.get(CLUSTER_KEY)
-        if own is None or pipeline is None or not cluster.supports(Feature.WITNESS):
+        if own is None or pipeline is None:
             return
         if pipeline.stage is not Stage.IDLE or pipeline.queue or self._waiver.peer:
             return
@@ -130,7 +129,7 @@ class WitnessSetup:
         return (
             ""
             if stable_state.cluster.witness
-            else witness_limit_refusal(len(stable_state.entries) - 1, stable_state.cluster.level)
+            else witness_limit_refusal(stable_state.cluster, len(stable_state.entries) - 1)
         )
 
     def keeps_quorum(self, cluster: ClusterState) -> bool:
@@ -151,8 +150,6 @@ class WitnessSetup:
             return self.configured.problem
         if own is None or self._witness.problem or not self._election.is_voter:
             return self._witness.problem
-        if not cluster.supports(Feature.WITNESS):
-            return "a witness is used once all nodes are upgraded"
         if self._why_too_many_arrays:
             return str(self._why_too_many_arrays)
         if not self._election.is_writer:

@@ -24,7 +24,6 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import CompleteFence, DeferFence
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ZERO_VERSION, DeviceId, Incarnation
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
@@ -82,7 +81,7 @@ class DeferredFences:
             pipeline.dropped_members.on_fence_pending(ev.incarnation, ev.unreachable)
         if ev.incarnation in self._fence_attempts:
             self._fence_attempts[ev.incarnation] = self._fence_attempts[ev.incarnation][0], ev.why
-        if not self._is_current(ev) or not self._stable_state.cluster.supports(Feature.SITES):
+        if not self._is_current(ev):
             return
         self._rounds.drop_from_probe_rounds(ev.incarnation)
         known = self._progress_of(ev.incarnation)

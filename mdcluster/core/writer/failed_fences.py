@@ -20,7 +20,6 @@ from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.changes import RecordFence
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.fence_attempts import FenceAttempt, Result
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
 from mdcluster.core.quorum.election import Election
@@ -118,11 +117,7 @@ class FailedFences:
         due, self._due = self._due, {}
         for (name, provider), failure in due.items():
             is_news = bool(failure) != has_failed_fence(cluster, name, provider)
-            if (
-                is_news
-                and cluster.voter_named(name)
-                and cluster.supports(Feature.REMEMBERED_FAILURES)
-            ):
+            if is_news and cluster.voter_named(name):
                 self._commits.propose_internal(RecordFence(name, provider, failure))
 
     def _judge(

@@ -1,4 +1,4 @@
-"""Former writers whose metadata writes may still land (feature level 6).
+"""Former writers whose metadata writes may still land.
 
 The write gate is checked before each write, so a daemon that stalls after the check writes late.
 The next superblock write undoes such a write, unless the disk has since been released, erased or

@@ -12,10 +12,8 @@ from mdcluster.core.events import LeaveRecordsRead
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import EndIncarnation, RemoveRunningNode
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.writer.commit.commits import Commits
 from mdcluster.core.writer.commit.evaluation import committed_state
 
@@ -27,13 +25,11 @@ class LeaveRecords:
     def __init__(
         self,
         env: Env,
-        stable_state: StableState,
         detector: FailureDetector,
         commits: Commits,
         election: Election,
     ) -> None:
         self._env = env
-        self._stable_state = stable_state
         self._election = election
         self._detector = detector
         self._commits = commits
@@ -42,8 +38,6 @@ class LeaveRecords:
 
     def reconcile(self) -> None:
         env, detector = self._env, self._detector
-        if not self._stable_state.cluster.supports(Feature.LEAVE_RECORDS):
-            return
         absent = sorted(filter(self._is_absent, detector.running_incarnations()))
         self._next_read_ms = {x: self._next_read_ms.get(x, 0) for x in absent}
         for incarnation in absent:

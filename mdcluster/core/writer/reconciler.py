@@ -15,7 +15,6 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.failover import Mode
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, DeviceId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.copies import returns
@@ -184,15 +183,14 @@ class Reconciler:
         self._transfer_writer_for_spare(state, unwritten)
         self._syncs.resume(state.uuid)
         if not self._syncs.stopping and not self._syncs.end_leftover_suspensions(state):
-            level = self._stable_state.cluster.level
             if self._awaits_takeover(state):
                 self._memory.unowned_syncs.forget(state.uuid)
-            elif step := self._memory.unowned_syncs.next_step(state, level):
+            elif step := self._memory.unowned_syncs.next_step(state):
                 self._commits.propose_internal(step)
                 return
             self._propose_reshape_or_sync(state)
             if attempt := self._memory.re_adder.next_attempt(
-                state, unowned=is_unowned(state, level), admit=self._re_adds.admit
+                state, unowned=is_unowned(state), admit=self._re_adds.admit
             ):
                 self._commits.propose_internal(attempt)
 
@@ -234,11 +232,7 @@ class Reconciler:
         kind, runs_here = needs_sync(state), self._replica.runs(state)
         enabled = self._env.config.limits.repair_after_crash
         sync = self._syncs.jobs.get(state.uuid)
-        stuck = (
-            sync is not None
-            and sync.unreadable_list_full
-            and self._stable_state.cluster.supports(Feature.LASTING_UNREADABLE_LIST)
-        )
+        stuck = sync is not None and sync.unreadable_list_full
         yields_turn = sync is not None and (sync.keeps_failing or sync.is_stalled)
         step = self._memory.repairs.next_step(
             state, runs_here=runs_here, enabled=enabled, stuck=stuck, yields_turn=yields_turn
@@ -332,11 +326,7 @@ class Reconciler:
     def _stuck_mark(self, state: ArrayState) -> changes.MarkSyncStuck | None:
         """Return the change that keeps the next writer from handing the role straight back."""
         sync, pipeline = state.sync, self._commits.pipelines[state.uuid]
-        if (
-            sync is None
-            or sync.stuck
-            or not self._stable_state.cluster.supports(Feature.STUCK_SYNC_MARKS)
-        ):
+        if sync is None or sync.stuck:
             return None
         mark = changes.MarkSyncStuck(state.uuid, sync.serial)
         return None if self._commits.is_pending(pipeline, mark) else mark

@@ -8,7 +8,6 @@ from mdcluster.core.env import Env
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import SetSites, TransferWriter
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.standing import SiteRank, site_ranks
@@ -45,7 +44,7 @@ class SiteReconciler:
             return
         self._memory.next_site_check_ms = now_ms + CHECK_INTERVAL_MS
         states = [state for _, state in self._commits.committed_arrays() if not state.released]
-        for state in states if self._stable_state.cluster.supports(Feature.SITES) else ():
+        for state in states:
             self._record_sites(state)
         target = self._writer_at_better_site([state for state in states if state.active])
         if target != self._transfer_candidate[0]:

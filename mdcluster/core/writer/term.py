@@ -19,9 +19,7 @@ from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import (
-    ARRAYS_PER_MESSAGE_MAX,
     CLUSTER_KEY,
     ArrayId,
     CommitVersion,
@@ -133,7 +131,7 @@ class WriterTerm:
         self.write_path_finder = WritePathFinder(env, rounds, self.transfer_to)
         self.deferred_fences = DeferredFences(*base, rounds, replica)
         self._failed_fences = FailedFences(env, election, connections, detector, commits)
-        self.leave_records = LeaveRecords(*base, election)
+        self.leave_records = LeaveRecords(env, self.detector, self.commits, election)
         self.sites = SiteReconciler(*base, memory)
         self.voters = VoterReconciler(*base)
         self.syncs = SyncRunner(*base, replica, suspensions)
@@ -259,26 +257,14 @@ class WriterTerm:
         self.reconcile()
 
     def on_refresh_timer(self, _: TimerKey) -> None:
-        self.commits.refresh_superblocks(self._arrays_per_refresh())
+        self.commits.refresh_superblocks()
         self._schedule_refresh()
 
     def _schedule_refresh(self) -> None:
         """Schedule the next superblock refresh. Arrays are staggered so heartbeats are not late."""
-        arrays = 1 if self._nodes_request_refreshes else len(self.commits.pipelines) - 1
-        self._env.set_timer_in(
-            ("patrol",), SUPERBLOCK_REFRESH_MS * self._arrays_per_refresh() // max(arrays, 1)
-        )
-
-    @property
-    def _nodes_request_refreshes(self) -> bool:
-        are_many = len(self.commits.pipelines) - 1 > _REFRESHED_ARRAYS_MAX
-        return are_many and self._stable_state.cluster.supports(Feature.REFRESH_REQUESTS)
-
-    def _arrays_per_refresh(self) -> int:
-        """Return how many arrays to refresh at once. In a large cluster, several share an fsync."""
         arrays = len(self.commits.pipelines) - 1
-        is_few = arrays <= ARRAYS_PER_MESSAGE_MAX
-        return 1 if is_few or self._nodes_request_refreshes else arrays // 16
+        per_period = max(arrays, 1) if arrays <= _REFRESHED_ARRAYS_MAX else 1
+        self._env.set_timer_in(("patrol",), SUPERBLOCK_REFRESH_MS // per_period)
 
     # --- heartbeats, reports and fencing ---------------------------------------------------
 

@@ -147,7 +147,7 @@ class WriterWaits:
             text = f"a {sync} is queued: the writer {self._env.name} does not run this array"
             ends = f"the writer role has moved to {' or '.join(names)}, which is automatic"
             yield Wait(state.uuid, WaitCause.SYNC, text, names, ends)
-        elif is_sync_due(state, self._stable_state.cluster.level):
+        elif is_sync_due(state):
             text = f"a {sync} is due, and no node has activated this exclusive array"
             ends = f"the writer {self._env.name} has started it for the sync, which is automatic"
             yield Wait(state.uuid, WaitCause.SYNC, text, (self._env.name,), ends)

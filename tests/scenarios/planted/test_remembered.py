@@ -3,7 +3,6 @@
 import pytest
 
 from mdcluster.core.rules.failover import remembered
-from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.writer import failed_fences
 from mdcluster.core.writer.failed_fences import FailedFences
 from mdcluster.core.writer.failover import failed_starts
@@ -26,7 +25,6 @@ BUGS = {
     "refusal_is_forgotten": (FailedStarts, "after_placement", unchanged, "activations"),
     "outage_blames_the_target": (Placement, "refused", (), "activations"),
     "outage_blames_the_owner": (StorageWatch, "poll", lambda *_: None, "outages"),
-    "level_8_remembers": (policy, "at_level", lambda group, _: group, "level-8"),
     "failed_fence_is_forgotten": (FailedFences, "on_result", lambda *_: None, "fences"),
     "first_attempt_counts": (failed_fences, "FAILURES_TO_RECORD", 1, "fences"),
     "partition_blames_the_agent": (FailedFences, "_was_partitioned", lambda *_: False, "cut-off"),

@@ -19,7 +19,6 @@ PROSE = re.compile(r"[;,:?] [a-z]{2}|[a-z]{2}: $|^ [a-z]+$")
 KNOWN = {
     "mdcluster/failover/guests/virsh.py": 1,  # the prefix of virsh's own errors
     "mdcluster/config/settings.py": 1,  # an error of tomllib
-    "mdcluster/core/model/refusal_texts.py": 4,  # the first release has no reason codes
     "mdcluster/handlers/member_failures.py": 2,  # events and the stored history hold only text
     "tools/layout.py": 2,  # the word order around a command that gets its own line
     "tools/inspection/quorum_disk.py": 1,  # a path that would be printed twice

@@ -36,20 +36,20 @@ def create_change(
 
 
 def apply_changes(
-    state: ArrayState | None, *changes: ArrayChange, runners: tuple[Incarnation, ...] = (), level=5
+    state: ArrayState | None, *changes: ArrayChange, runners: tuple[Incarnation, ...] = ()
 ) -> ArrayState:
     """Apply `changes` to `state` and return the result. Fail the test if a change is refused."""
     for one in changes:
-        result = apply_change(state, one, others=(), prepared=runners, now_s=2, level=level)
+        result = apply_change(state, one, others=(), prepared=runners, now_s=2)
         assert not isinstance(result, Refused), result.why
         state = result
     assert state is not None
     return state
 
 
-def refusal(state: ArrayState | None, one: ArrayChange, *, force: bool = False, level=5) -> str:
+def refusal(state: ArrayState | None, one: ArrayChange, *, force: bool = False) -> str:
     """Assert that the change is refused, and return the text of the refusal."""
-    result = apply_change(state, one, others=(), force=force, level=level)
+    result = apply_change(state, one, others=(), force=force)
     assert isinstance(result, Refused), result
     return result.why
 

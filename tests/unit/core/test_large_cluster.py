@@ -64,8 +64,8 @@ def test_an_idle_writer_reconciles_an_array_only_for_its_refresh(monkeypatch):
     monkeypatch.setattr(Reconciler, "_reconcile_array", lambda *args: tended.append(tend(*args)))
     world.committed.clear()
     world.run(ELECTED_MS + SUPERBLOCK_REFRESH_MS + 4000)
-    assert {key for _, key in world.committed} == set(world.arrays)
-    assert len(tended) < 2 * len(world.arrays)
+    assert {key for _, key in world.committed} == {"r000"}
+    assert len(tended) <= 2
 
 
 def test_a_lagging_node_gets_the_latest_unblock_messages_and_then_all():
@@ -79,17 +79,15 @@ def test_a_lagging_node_gets_the_latest_unblock_messages_and_then_all():
     assert len(world.messages_sent_on(UnblockWrites, behind)) == 101
 
 
-def test_array_65_needs_level_4():
-    assert not elected(63, level=3).refusal(CREATE)
-    assert "need feature level 4" in elected(64, level=3).refusal(CREATE)
-    assert not elected(64).refusal(CREATE)
+def test_array_65_needs_no_stored_level():
+    assert not elected(64, level=3).refusal(CREATE)
 
 
 def test_a_witness_and_array_65_exclude_each_other_below_level_7():
-    world = elected(64)
+    world = elected(64, level=6)
     world.node.term.commits.propose_internal(SetWitness(WITNESS))  # proposed, but not yet committed
     assert "with a witness can have at most 64 arrays" in world.refusal(CREATE)
-    world = elected(65)
+    world = elected(65, level=6)
     assert "at most 64 arrays" in world.refusal(SetWitness(WITNESS))
     world.step(WitnessConfigured(WITNESS, ""))
     assert "at most 64 arrays" in world.node.view().witness_warning
@@ -124,7 +122,7 @@ def test_members_are_limited_over_all_arrays(monkeypatch):
 
 
 def test_every_array_of_a_full_cluster_can_keep_its_tombstone():
-    cluster = ClusterState("c", "c", (), level=4)
+    cluster = ClusterState("c", "c", ())
     for number in range(ARRAYS_MAX):
         cluster = forget_array(cluster, ForgetArray(str(number), CommitVersion(1, 2)))
     assert len(cluster.tombstones) == ARRAYS_MAX

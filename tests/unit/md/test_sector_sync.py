@@ -211,7 +211,7 @@ def test_a_recovery_after_a_crash_brings_the_data_that_applications_read(due):
 def test_only_the_trust_of_the_kept_half_outlasts_a_fork(dropped, kept, source):
     half = mirror(2, scrub=kept, active=False)
     change = AdoptArray(half.uuid, half, (), 0)
-    state = scrubs.follow(mirror(2, scrub=dropped), half, change, level=7)
+    state = scrubs.follow(mirror(2, scrub=dropped), half, change)
     assert sync_sources(state) == {device(source)}
 
 

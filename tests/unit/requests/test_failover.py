@@ -343,13 +343,12 @@ def test_a_start_that_takes_over_a_minute_is_not_healthy():
     assert report.health == "degraded" and "checking" in report.problems[0].reason
 
 
-@pytest.mark.parametrize(("level", "span_s"), [(7, 20), (8, 916)])
-def test_the_tries_last_a_quarter_of_an_hour_once_they_can_be_counted(level, span_s):
+def test_the_tries_last_a_quarter_of_an_hour():
     group, paused_ms = model.Failover(PLAIN, cause=Cause.SERVICE_FAILED), 0
-    while not policy.gives_up(group, level):
+    while not policy.gives_up(group):
         paused_ms += policy.pause_ms(group, Timing())
-        group = policy.at_level(policy.with_failure(group, "n0", "no DNS"), level)
-    assert (paused_ms, required_level(group)) == (1000 * span_s, level)
+        group = policy.with_failure(group, "n0", "no DNS")
+    assert paused_ms == 916_000
 
 
 @pytest.mark.parametrize("stage", [Stage.RUNNING, Stage.STARTING])

@@ -19,19 +19,13 @@ CLUSTER_MEMBERS_MAX = ARRAYS_PER_MESSAGE_MAX * MEMBERS_MAX
 
 
 def array_limit_refusal(cluster: ClusterState, arrays: int) -> str:
-    if arrays > ARRAYS_PER_MESSAGE_MAX and not cluster.supports(Feature.MANY_ARRAYS):
-        cause = (
-            f"more than {ARRAYS_PER_MESSAGE_MAX} arrays need feature level "
-            f"{Feature.MANY_ARRAYS.level}, and the cluster is at {cluster.level}"
-        )
-        return Refusal(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
-    if cluster.witness is not None and (why := witness_limit_refusal(arrays, cluster.level)):
+    if cluster.witness is not None and (why := witness_limit_refusal(cluster, arrays)):
         return why
     return voter_limit_refusal(len(cluster.voters), arrays)
 
 
-def witness_limit_refusal(arrays: int, level: int = Feature.MANY_ARRAYS.level) -> str:
-    if arrays <= ARRAYS_PER_MESSAGE_MAX or Feature.WITNESS_LOG.exists_at(level):
+def witness_limit_refusal(cluster: ClusterState, arrays: int) -> str:
+    if arrays <= ARRAYS_PER_MESSAGE_MAX or cluster.supports(Feature.WITNESS_LOG):
         return ""
     cause = (
         f"a cluster with a witness can have at most {ARRAYS_PER_MESSAGE_MAX} arrays below feature "

@@ -11,9 +11,7 @@ from hashlib import blake2b
 from mdcluster.core.model import changes
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import (
-    ARRAYS_MAX,
     CLUSTER_KEY,
     NODES_MAX,
     TOMBSTONES_MAX,
@@ -118,16 +116,13 @@ def forget_array(state: ClusterState, change: changes.ForgetArray) -> ClusterSta
         return state
     others = (g for g in state.tombstones if g.array != change.array)
     tombstone = Tombstone(change.array, change.version, change.serial)
-    kept = 2 * ARRAYS_MAX if state.supports(Feature.MANY_ARRAYS) else TOMBSTONES_MAX
-    return replace(state, tombstones=(*others, tombstone)[-kept:])
+    return replace(state, tombstones=(*others, tombstone)[-TOMBSTONES_MAX:])
 
 
 def with_writer(
     cluster: ClusterState, incarnation: Incarnation, finished: Incarnation | None = None
 ) -> ClusterState:
     """Add `incarnation` to `cluster.writers`. Drop `finished`, whose writes have all landed."""
-    if not cluster.supports(Feature.FORMER_WRITERS):
-        return cluster
     others = (one for one in cluster.writers if one not in (incarnation, finished))
     return replace(cluster, writers=(*others, incarnation)[-2 * NODES_MAX :])
 

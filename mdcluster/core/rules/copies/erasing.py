@@ -72,6 +72,6 @@ def protection(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> Ref
 def at_path_only(device: DeviceId) -> DeviceId:
     """Return the ID by which `EraseDevice` means the disk at its path, and no twin of that disk.
 
-    No disk has this ID, so the writer of an earlier release erases nothing.
+    No disk has this ID.
     """
     return DeviceId(str(uuid5(NAMESPACE_OID, device)))

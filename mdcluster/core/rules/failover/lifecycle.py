@@ -18,7 +18,6 @@ from mdcluster.core.model.failover import (
     Services,
     Stage,
 )
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
@@ -283,9 +282,6 @@ def _live_change_refusal(cluster: ClusterState, failover: Failover, name: str) -
     None if they can. `name` is the failover's name for the message."""
     assert failover.ownership is not None
     stop_first = run_first("--failover-stop", name)
-    if not cluster.supports(Feature.LIVE_CHANGES):
-        cause = f"the arrays, mounts, address and units of {name} cannot change while it runs"
-        return Refusal(Code.CONFLICT, cause, stop_first)
     is_wanted = failover.mode in (Mode.AUTOMATIC, Mode.SUSPENDED)
     if failover.ownership.stage is not Stage.RUNNING or not is_wanted:
         cause = f"the services of {name} cannot change while they are starting or stopping"

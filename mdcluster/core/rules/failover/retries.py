@@ -8,7 +8,6 @@ from mdcluster.core.model import failover as model
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import Cause, Failover, Mode, ServiceState, ServiceStatus
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.cluster.votes import is_host_quorum
 from mdcluster.core.rules.failover.guests import with_reported_guests
@@ -31,23 +30,6 @@ _FAULTS: Final = (Cause.HOST_LOST, Cause.STORAGE_LOST, Cause.SERVICE_FAILED)
 _PAUSES: Final = (0, 0, 2, 8, 16)  # by the number of failures
 _FAULT_GRACE: Final = 2  # A link may be renegotiated, and other nodes may be about to lose theirs.
 _RELEASE_LIMIT: Final = 5
-
-
-def at_level(failover: Failover, level: int) -> Failover:
-    """Return the failover without the facts that a cluster of this feature level cannot store."""
-    if failover.failed_starts and not Feature.REMEMBERED_FAILURES.exists_at(level):
-        failover = replace(failover, failed_starts=())
-    if Feature.FAILOVER_RETRIES.exists_at(level):
-        return failover
-    return replace(
-        failover,
-        earlier_failures=0,
-        step="",
-        has_fault=False,
-        origin="",
-        failed_move="",
-        readonly=(),
-    )
 
 
 # --- failures --------------------------------------------------------------------------------
@@ -81,18 +63,16 @@ def awaits_agents(failover: Failover) -> bool:
     return not (is_down and failover.cause in _FAULTS)
 
 
-def gives_up(failover: Failover, level: int) -> bool:
-    limit = TRIES_MAX if Feature.FAILOVER_RETRIES.exists_at(level) else model.FAILURES_MAX
-    return failover.mode is Mode.AUTOMATIC and failover.failure_count >= limit
+def gives_up(failover: Failover) -> bool:
+    return failover.mode is Mode.AUTOMATIC and failover.failure_count >= TRIES_MAX
 
 
-def released(failover: Failover, level: int) -> Failover:
+def released(failover: Failover) -> Failover:
     """Return the failover without an owner, for use when no node has its arrays any more.
 
-    An automatic failover becomes `FAILED` once its failures have reached the limit. That limit
-    depends on `level`, which is the cluster's feature level.
+    An automatic failover becomes `FAILED` once its failures have reached `TRIES_MAX`.
     """
-    mode = Mode.FAILED if gives_up(failover, level) else failover.mode
+    mode = Mode.FAILED if gives_up(failover) else failover.mode
     return replace(failover, ownership=None, mode=mode, problem="", restarts=0)
 
 
@@ -173,16 +153,15 @@ def after_change(failover: Failover, status: ServiceStatus, arrays: Arrays) -> F
 # --- failed moves ----------------------------------------------------------------------------
 
 
-def abandons_release(failover: Failover, waited_ms: int, timing: Timing, level: int) -> bool:
+def abandons_release(failover: Failover, waited_ms: int, timing: Timing) -> bool:
     """Return whether to start the services again on an owner that cannot deactivate an array.
 
-    `waited_ms` is how long the writer has waited for that, and `level` the cluster's feature level.
+    `waited_ms` is how long the writer has waited for that.
     """
     return (
-        Feature.FAILOVER_RETRIES.exists_at(level)
-        and failover.mode is Mode.AUTOMATIC
+        failover.mode is Mode.AUTOMATIC
         and failover.cause in (Cause.COMMAND, Cause.DRAINED, Cause.SERVICE_FAILED)
-        and not gives_up(failover, level)
+        and not gives_up(failover)
         and waited_ms >= _RELEASE_LIMIT * timing.retry_max_ms
     )
 

@@ -47,7 +47,7 @@ class Succession:
         eligible = policy.eligible_nodes(situation.cluster, self._failover, sorted(nodes))
         ready = [name for name in eligible if not index.facts[name].agent_problem]
         refusals: dict[str, Cause] = {}
-        while not policy.gives_up(self._failover, situation.cluster.level):
+        while not policy.gives_up(self._failover):
             left = [name for name in ready if name not in refusals]
             if all(unfitness(index, self._failover, name) for name in left):
                 break

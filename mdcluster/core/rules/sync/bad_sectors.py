@@ -18,7 +18,6 @@ from typing import Final
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import NoteBadSectors
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
@@ -52,7 +51,7 @@ def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | 
 
 def scrub_gives_way(state: ArrayState) -> bool:
     """Return whether a rewritten range would interrupt a requested check or repair. That needs a
-    feature level at which it continues, and no snapshot, which would keep the range listed."""
+    recorded request, by which it continues, and no snapshot, which would keep the range listed."""
     return bool(scrubs.running(state) and state.scrub and state.snapshot is None)
 
 
@@ -161,19 +160,12 @@ def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> Array
     )
 
 
-def clip_to_array(state: ArrayState, level: int = 5) -> ArrayState:
-    """Clip `suspect_ranges` to the array's size, and below feature level 6 also `unreadable`."""
-    if not state.suspect_ranges and not state.unreadable:
+def clip_to_array(state: ArrayState) -> ArrayState:
+    """Clip `suspect_ranges` to the array's size. The list `unreadable` outlasts a shrink."""
+    if not state.suspect_ranges:
         return state
-    used = replace(state, size_sectors=state.used_sectors)
-    whole = ((0, array_size_sectors(used)),)
-    is_lasting = Feature.LASTING_UNREADABLE_LIST.exists_at(level)
-    unreadable = state.unreadable if is_lasting else ranges.intersection(state.unreadable, whole)
-    return replace(
-        state,
-        suspect_ranges=ranges.intersection(state.suspect_ranges, whole),
-        unreadable=unreadable,
-    )
+    whole = ((0, array_size_sectors(replace(state, size_sectors=state.used_sectors))),)
+    return replace(state, suspect_ranges=ranges.intersection(state.suspect_ranges, whole))
 
 
 def format_ranges(found: Ranges) -> str:

@@ -15,7 +15,6 @@ from typing import Final
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import ActiveSync, ArrayState, Mismatch, RepairPolicy, SyncKind
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.rules import geometry
 
 MISMATCHES_MAX: Final = 32
@@ -144,10 +143,10 @@ def _of_absent_members(state: ArrayState) -> list[Mismatch]:
     return [one for one in entries if not one.groups or any(map(absent.intersection, one.groups))]
 
 
-def clip_to_array(state: ArrayState, level: int) -> ArrayState:
+def clip_to_array(state: ArrayState) -> ArrayState:
     if not state.mismatches:
         return state
-    end = geometry.array_size_sectors(state) if Feature.MISMATCH_LISTS.exists_at(level) else 0
+    end = geometry.array_size_sectors(state)
     return replace(state, mismatches=_within(state.mismatches, 0, end))
 
 

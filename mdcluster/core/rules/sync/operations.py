@@ -171,7 +171,7 @@ def end_sync(state: ArrayState, change: EndSync) -> ArrayState | str:
     end = sync_end_sectors(state)
     state = mismatches.advance(advance_repair(state, end), end, change.mismatches)
     ended = replace(_with_mismatches(state, change.mismatched_sectors), sync=None)
-    if sync.kind in SCRUB_KINDS and sync.started_s:  # `started_s` is always 0 at feature level 2
+    if sync.kind in SCRUB_KINDS and sync.started_s:  # release 0.2 recorded no `started_s`
         # A partial repair must not postpone the next scheduled check.
         partial = sync.listed_only and state.last_check
         started_s = partial.started_s if partial else sync.started_s

@@ -30,7 +30,6 @@ from mdcluster.core.model.changes import (
     SetCheckWindow,
     SetSize,
 )
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.syncs import Scrub, ScrubPhase
 from mdcluster.core.rules import geometry
@@ -48,7 +47,7 @@ def running(state: ArrayState) -> ActiveSync | None:
 
 
 def request_of(state: ArrayState) -> Scrub | None:
-    """Return the request, even if its sync began at a feature level that records none."""
+    """Return the request, even if its sync was begun by a release that recorded none."""
     sync = running(state)
     return state.scrub or (_new_request(state, sync) if sync else None)
 
@@ -121,13 +120,10 @@ def cancel(state: ArrayState) -> ArrayState:
     return replace(state, scrub=replace(state.scrub, phase=ScrubPhase.CANCELLED))
 
 
-def follow(
-    before: ArrayState | None, after: ArrayState, change: ArrayChange, level: int
-) -> ArrayState:
+def follow(before: ArrayState | None, after: ArrayState, change: ArrayChange) -> ArrayState:
     """Return `after` with the request as this change leaves it."""
-    is_lasting = Feature.LASTING_SCRUBS.exists_at(level)
-    scrub = _next_request(before, after, change) if before and is_lasting else None
-    if before and scrub and isinstance(change, SetSize) and Feature.LASTING_TRUST.exists_at(level):
+    scrub = _next_request(before, after, change) if before else None
+    if before and scrub and isinstance(change, SetSize):
         size_sectors = scrub.original_size_sectors or before.size_sectors
         scrub = replace(scrub, original_size_sectors=size_sectors)
     return after if scrub == after.scrub else replace(after, scrub=scrub)

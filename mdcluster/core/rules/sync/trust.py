@@ -12,17 +12,14 @@ from dataclasses import replace
 
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.changes import AdoptArray, ArrayChange, BeginSync, CancelScrub, EndSync
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.syncs import LastingTrust, Scrub
 from mdcluster.core.rules.sync import scrubs
 
 
-def follow(
-    before: ArrayState | None, after: ArrayState, change: ArrayChange, level: int
-) -> ArrayState:
+def follow(before: ArrayState | None, after: ArrayState, change: ArrayChange) -> ArrayState:
     """Return `after`, whose request is already up to date, with the trust that outlasts it."""
     trust = None
-    if Feature.LASTING_TRUST.exists_at(level) and not (after.released or _of_request(after)):
+    if not (after.released or _of_request(after)):
         trust = _next_trust(before, after, change)
     if trust and trust.is_withdrawn and not _may_have_torn_writes(after):
         trust = None

@@ -18,28 +18,22 @@ from mdcluster.core.model.changes import (
     SetExclusive,
     StartArray,
 )
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.rules.geometry import has_redundancy, needs_sync
 from mdcluster.core.rules.sync import scrubs
 
 
-def is_unowned(state: ArrayState, level: int) -> bool:
+def is_unowned(state: ArrayState) -> bool:
     """Return whether this is a single-node array that no node has activated or stopped."""
     idle = state.sync_only or not state.active
-    return (
-        Feature.UNOWNED_SYNCS.exists_at(level)
-        and state.exclusive
-        and idle
-        and not state.kept_stopped
-    )
+    return state.exclusive and idle and not state.kept_stopped
 
 
-def is_sync_due(state: ArrayState, level: int) -> bool:
+def is_sync_due(state: ArrayState) -> bool:
     """Return whether the writer has to start an unused single-node array in order to sync it.
 
     Dirty bitmap slots are ignored while a member awaits a re-add, since every stop then leaves one.
     """
-    if not is_unowned(state, level) or state.sync_blocked:
+    if not is_unowned(state) or state.sync_blocked:
         return False
     if scrubs.is_due(state):
         return True
@@ -51,12 +45,12 @@ def is_sync_due(state: ArrayState, level: int) -> bool:
     return repairs or needs_sync(replace(state, slots=()) if awaits_return else state) is not None
 
 
-def must_start_for_scrub(state: ArrayState | None, change: Change, level: int) -> bool:
+def must_start_for_scrub(state: ArrayState | None, change: Change) -> bool:
     if not (isinstance(change, BeginSync) and change.kind in SCRUB_KINDS and not change.background):
         return False
-    if state is None or state.active or not is_unowned(state, level):
+    if state is None or state.active or not is_unowned(state):
         return False
-    return needs_sync(state) is None or is_sync_due(state, level)
+    return needs_sync(state) is None or is_sync_due(state)
 
 
 def needs_stopped_array(change: Change) -> bool:

@@ -211,8 +211,8 @@ class Commits:
     def rewrite_all_superblocks(self) -> None:
         self._refreshes.rewrite_all_superblocks()
 
-    def refresh_superblocks(self, count: int = 1) -> None:
-        self._refreshes.refresh_superblocks(count)
+    def refresh_superblocks(self) -> None:
+        self._refreshes.refresh_superblocks()
 
     def on_timer(self, key: str) -> None:
         pipeline = self.pipelines.get(key)

@@ -23,7 +23,6 @@ from mdcluster.core.model.changes import (
     EndIncarnation,
     EndSync,
     EraseDevice,
-    FailMember,
     FailoverChange,
     ForgetArray,
     ForgetWriter,
@@ -41,7 +40,6 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, run_first, stop_arguments
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, DeviceId, Incarnation
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.quorum.stable_state import (
@@ -186,7 +184,7 @@ class ProposalEvaluator:
         if isinstance(after, ClusterState):
             count = len(self.other_arrays(CLUSTER_KEY))
             if after.witness is not None and cluster.witness is None:
-                return capacity.witness_limit_refusal(count, cluster.level)
+                return capacity.witness_limit_refusal(cluster, count)
             grows = len(after.voters) > len(cluster.voters)
             return capacity.voter_limit_refusal(len(after.voters), count) if grows else ""
         if isinstance(before, ArrayState) and len(after.members) <= len(before.members):
@@ -227,8 +225,6 @@ class ProposalEvaluator:
             return with_restart(cluster, change)
         if isinstance(change, _Setting):
             return self._with_setting(cluster, change)
-        if isinstance(change, FailMember) and not cluster.supports(Feature.IO_ERROR_FLAG):
-            change = replace(change, io_error=False)  # older nodes cannot store this flag
         if isinstance(change, AdoptArray):
             serial = last_sync_serial_of_released(self._stable_state.cluster, change.array)
             change = replace(change, state=replace(change.state, last_sync_serial=serial))
@@ -269,13 +265,11 @@ class ProposalEvaluator:
         for step in (*self._checkpoints_before(state, (*endings, change)), *endings, *before):
             judged = self._with_crash_details(pipeline, step)
             state = self._without_trust_in_dropped(pipeline, state, judged)
-            result = apply_change(
-                state, judged, others=others, on_members=on_members, level=cluster.level
-            )
+            result = apply_change(state, judged, others=others, on_members=on_members)
             if isinstance(result, Refused):
                 return result
             state = self._blank_slots.free(pipeline, result) if step in endings else result
-        if must_start_for_scrub(state, change, cluster.level):
+        if must_start_for_scrub(state, change):
             start = StartArray(change.array, node=self._env.me.node, sync_only=True)
             result = apply_change(state, start, others=others, prepared=(self._env.me,))
             if isinstance(result, Refused):
@@ -291,14 +285,11 @@ class ProposalEvaluator:
             prepared=running_nodes,
             force=force,
             on_members=on_members,
-            level=cluster.level,
         )
 
     def _with_crash_details(self, pipeline: Pipeline, change: ArrayChange) -> ArrayChange:
         """Add to `EndIncarnation` the failures the node missed, and if it may have lost bits."""
-        cluster = committed_state(self._pipelines()[CLUSTER_KEY])
-        assert isinstance(cluster, ClusterState)
-        if not isinstance(change, EndIncarnation) or not cluster.supports(Feature.CRASH_DETAILS):
+        if not isinstance(change, EndIncarnation):
             return change
         lost_bits = self._env.config.may_lose_bits(change.incarnation)
         return replace(
@@ -363,8 +354,8 @@ class ProposalEvaluator:
         return f"{name}: waiting for every node to apply the previous change"
 
     def _must_start_for_scrub(self, pipeline: Pipeline, change: Change) -> bool:
-        state, level = committed_state(pipeline), self._stable_state.cluster.level
-        return isinstance(state, ArrayState) and must_start_for_scrub(state, change, level)
+        state = committed_state(pipeline)
+        return isinstance(state, ArrayState) and must_start_for_scrub(state, change)
 
     def _is_stopping(self, pipeline: Pipeline) -> bool:
         """Return whether a live node has yet to apply a commit that stops the array on it.

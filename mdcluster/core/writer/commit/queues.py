@@ -6,7 +6,6 @@ from dataclasses import replace
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import (
     RECENT_PROPOSALS_MAX,
     ZERO_VERSION,
@@ -151,7 +150,7 @@ class Queues(Part):
     def _with_accepted_copies(
         self, state: ArrayState, proposal: Proposal, version: CommitVersion
     ) -> ArrayState:
-        if proposal.outdated_members and self.stable_state.cluster.supports(Feature.OLD_COPIES):
+        if proposal.outdated_members:
             return accept_old_copies(state, proposal.outdated_members, version)
         return expire_old_copies(state, self.stable_state.version_on_members(state.uuid))
 

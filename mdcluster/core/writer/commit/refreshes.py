@@ -36,12 +36,12 @@ class Refreshes(Part):
             pipeline.rewrite_superblocks = True
             self._queues.advance(pipeline)
 
-    def refresh_superblocks(self, count: int = 1) -> None:
-        """Refresh the superblocks of the next `count` arrays, round robin. An array in use also
+    def refresh_superblocks(self) -> None:
+        """Refresh the superblocks of the next array, round robin. An array in use also
         gets a new commit version. Application writes cause no commits, so an old copy of a member
         would otherwise look current."""
         keys = sorted(key for key in self.pipelines if key != CLUSTER_KEY)
-        for _ in keys[:count]:
+        if keys:
             key = keys[bisect_right(keys, self.memory.last_refreshed_array) % len(keys)]
             self.memory.last_refreshed_array = key
             self._refresh_array(self.pipelines[key])

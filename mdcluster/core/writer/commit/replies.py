@@ -1,7 +1,6 @@
 """Replies to proposers. Refusals are remembered, because a retry may cross one on the network."""
 
 from mdcluster.core.messages import ProposeReply
-from mdcluster.core.model import refusal_texts
 from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.features import tag_of
 from mdcluster.core.model.reasons import Code, ReplyState, as_refusal
@@ -19,8 +18,7 @@ class Replies(Part):
                 self.memory.refusals[proposal.proposal_id] = text
                 if len(self.memory.refusals) > REFUSALS_KEPT_MAX:
                     del self.memory.refusals[next(iter(self.memory.refusals))]
-                reason = as_refusal(text, Code.CONFLICT)
-                text, code = refusal_texts.text_for_peer(reason), reason.code
+                code = as_refusal(text, Code.CONFLICT).code
             reply = ProposeReply(
                 self.stable_state.term, proposal.proposal_id, str(state), str(text), code, cures
             )

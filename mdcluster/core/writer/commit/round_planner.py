@@ -41,7 +41,6 @@ from mdcluster.core.model.changes import (
     TrustBitmap,
 )
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Refusal, ReplyState, prefixed
 from mdcluster.core.quorum.stable_state import StableState
@@ -140,7 +139,7 @@ class RoundPlanner:
     def _round_for_running_nodes(
         self, change: Change, state: ArrayState
     ) -> tuple[RoundKind, set[Incarnation]] | None:
-        if must_start_for_scrub(state, change, self._stable_state.cluster.level):
+        if must_start_for_scrub(state, change):
             return RoundKind.OPEN, {self._env.me}
         if isinstance(change, SplitMember | CompleteSplit) and self._running_nodes(state):
             return RoundKind.SPLIT, self._running_nodes(state)
@@ -444,11 +443,7 @@ class RoundPlanner:
         ):
             return text
         failures = _failures_for_missing(state, gone)
-        if (
-            change.run_after_wait
-            and not change.run
-            and self._stable_state.cluster.supports(Feature.IO_ERROR_FLAG)
-        ):
+        if change.run_after_wait and not change.run:
             failures = tuple(replace(failure, io_error=True) for failure in failures)
         if failures and (change.run or change.run_after_wait):
             running_nodes = [x for x, m in found.items() if set(m) <= set(gone)]
@@ -522,10 +517,7 @@ class RoundPlanner:
                 else:
                     start_round(array, round_.participants, done)
 
-            if self._stable_state.cluster.supports(Feature.CHECK_BEFORE_STOP):
-                self._rounds.check_unused(array, incarnations, checked)
-            else:
-                start_round(array, incarnations, done)
+            self._rounds.check_unused(array, incarnations, checked)
 
         return check
 
@@ -599,7 +591,7 @@ class RoundPlanner:
                 self._keep_writer_site_member(pipeline, state, referee, stranded[referee])
                 return
             self._tie_breaker.clear_outage(state.uuid)
-            if stranded and self._stable_state.cluster.supports(Feature.SITES):
+            if stranded:
                 proposal.change = replace(change, site_loss=True)
             if fine and not stranded and (last or self._env.config.local_fault == "leave"):
                 reason = "it is the last good member" if last else "policy local_fault = leave"

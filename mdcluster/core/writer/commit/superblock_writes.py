@@ -8,9 +8,7 @@ from mdcluster.core.events import SuperblocksWritten
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import EndIncarnation
 from mdcluster.core.model.cluster import Entry
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import (
-    ZERO_VERSION,
     Incarnation,
 )
 from mdcluster.core.rules.copies import twins, verdicts, views
@@ -75,21 +73,8 @@ class SuperblockWrites(Part):
             self._resends.set_timer(pipeline, restart=True)
         pipeline.rewrite_superblocks = False  # This write serves all requests so far.
         pipeline.writing_superblocks = True
-        on_members = (
-            ZERO_VERSION
-            if self._accepts_outdated_members(pipeline)
-            else self.stable_state.version_on_members(pipeline.key)
-        )
+        on_members = self.stable_state.version_on_members(pipeline.key)
         self.env.emit(WriteSuperblocks(pipeline.entry, on_members, bool(late)))
-
-    def _accepts_outdated_members(self, pipeline: Pipeline) -> bool:
-        """Return whether a forced start accepts outdated members, below feature level 5."""
-        proposal = pipeline.unapplied[-1].proposal if pipeline.unapplied else None
-        return (
-            proposal is not None
-            and bool(proposal.outdated_members)
-            and not self.stable_state.cluster.supports(Feature.OLD_COPIES)
-        )
 
     def on_queued(self, pipeline: Pipeline) -> None:
         if not self._pacer.is_waiting(pipeline.key):

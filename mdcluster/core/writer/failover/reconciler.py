@@ -128,9 +128,7 @@ class FailoverReconciler:
         advancing = {one.before.key for one in pending if isinstance(one, AdvanceFailover)}
         for failover in failovers.values():
             is_due = key in (CLUSTER_KEY, *failover.arrays) and failover.key not in advancing
-            after = (
-                policy.at_level(self._next(failover), self._cluster.level) if is_due else failover
-            )
+            after = self._next(failover) if is_due else failover
             if after != failover:
                 self._commits.propose_internal(AdvanceFailover(failover, after))
             elif key in failover.arrays and not failover.ownership:
@@ -334,15 +332,14 @@ class FailoverReconciler:
 
     def _release(self, failover: Failover, owner: Incarnation) -> Failover:
         placement, states = self._progress_of(failover).placement, self._states(failover)
-        level, timing = self._cluster.level, self._env.timing
         if self._is_settled(failover):
             is_refused = placement.problem and owner in self._ready_hosts().values()
             if is_refused and policy.abandons_release(
-                failover, self._age_ms(failover), timing, level
+                failover, self._age_ms(failover), self._env.timing
             ):
                 return policy.sent_back(failover, placement.problem)
             if placement.release(states):
-                return policy.released(failover, level)
+                return policy.released(failover)
         return replace(failover, problem=rules.clipped(placement.problem))
 
     def _after_stop(self, failover: Failover, owner: Incarnation, readiness: Readiness) -> Failover:

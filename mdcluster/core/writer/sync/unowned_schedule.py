@@ -38,7 +38,7 @@ class InactiveArraySyncs:
     def forget(self, array: ArrayId) -> None:
         self._schedules.pop(array, None)
 
-    def next_step(self, state: ArrayState, level: int) -> StartArray | StopArray | None:
+    def next_step(self, state: ArrayState) -> StartArray | StopArray | None:
         """Return the start or stop that is due, if any. The array must have no pending change."""
         array, now_ms = state.uuid, self._env.now_ms
         schedule = self._schedules.get(array)
@@ -46,7 +46,7 @@ class InactiveArraySyncs:
             wanted = schedule is not None and schedule.stop_requested and now_ms < schedule.start_ms
             if wanted or due_sync(state) is None:
                 return StopArray(array, state.running[0].node)
-        elif not is_sync_due(state, level):
+        elif not is_sync_due(state):
             self.forget(array)
         elif schedule is None:
             delay_ms = self._env.config.unowned_sync_delay_ms

@@ -1,4 +1,4 @@
-"""Reason codes of refusals, and the texts that the first release parses instead of codes."""
+"""Reason codes of refusals."""
 
 import copy
 import json
@@ -17,29 +17,10 @@ from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.wire.codec import Codec
 
 
-@pytest.mark.parametrize(
-    ("text", "code"),
-    [
-        ("leave: the other nodes can use d2, and it is the last good member", "leave_array"),
-        ("leave: the other nodes can use d2, and policy local_fault = leave", "leave_array"),
-        ("leave: cannot set d2 faulty: it has the last copy in sync of some data", "failed"),
-        ("leaves: cannot set d2 faulty: it has the last copy in sync of some data", "failed"),
-        ("no writer: no quorum; nothing was changed", "no_writer"),
-        ("/d appears to contain x; use --force if it is to be overwritten", "needs_confirmation"),
-        ("largest drive exceeds size; use --force if that is meant", "needs_confirmation"),
-        ("", "failed"),
-    ],
-)
-def test_the_code_of_an_old_refusal_is_inferred(text, code):
-    assert refusal_texts.parse_refusal("", text).code == code
-
-
-@pytest.mark.parametrize("code", Code)
-@pytest.mark.parametrize("cause", ["leaves: last copy", "leave: last copy", "data: last copy"])
-def test_an_old_daemon_leaves_exactly_when_the_code_says_so(code, cause):
-    text = refusal_texts.text_for_peer(Refusal(code, cause))
-    assert text.startswith("leave") == (code is Code.LEAVE_ARRAY)
-    assert refusal_texts.parse_refusal(code, text).code == code
+@pytest.mark.parametrize("text", ["leave: the other nodes can use d2", "no writer: no quorum"])
+def test_no_code_is_guessed_from_a_text(text):
+    assert refusal_texts.parse_refusal("", text).code == Code.FAILED
+    assert Reply(1, ReplyState.REFUSED, text).code == Code.FAILED
 
 
 @pytest.mark.parametrize("code", ["conflict", "of_a_later_release"])

@@ -353,17 +353,7 @@ def test_a_removed_member_may_be_re_added_while_its_role_is_vacant() -> None:
     assert back.member(A) == apply_changes(running_array(), fail(A), re_add(A)).member(A)
 
 
-def test_a_member_that_fails_during_recovery_is_not_re_added_at_level_4() -> None:
-    """Feature level 4 refuses this re-add. `test_re_add.py` covers the rules of level 5."""
-    back = apply_changes(running_array(), fail(A), re_add(A), fail(A), level=4)
-    assert "the bitmaps show no writes" in refusal(back, re_add(A))
-    assert apply_changes(back, RemoveMember(ARRAY, A)).removed == ()
-
-
-def test_a_crash_with_one_copy_left_prevents_a_re_add_at_level_4() -> None:
-    failed = apply_changes(running_array(), fail(A))
-    ended = apply_changes(failed, EndIncarnation(ARRAY, failed.running[0]), level=4)
-    assert "the bitmaps show no writes" in refusal(ended, re_add(A))
+def test_a_crash_with_two_copies_left_allows_a_re_add() -> None:
     three = apply_changes(running_array(raid_disks=3), fail(A))
     ended = apply_changes(three, EndIncarnation(ARRAY, three.running[0]))
     assert ended.removed_member(A) is None
@@ -429,11 +419,19 @@ def test_no_re_add_by_bitmap_of_a_member_that_failed_before_it_was_equal() -> No
     assert "the bitmaps show no writes" in refusal(state, re_add(A))
 
 
+def failed_without_its_role(state: ArrayState, device: DeviceId) -> ArrayState:
+    """Fail a member as the releases before 0.5 did, which recorded no `last_role`."""
+    state = apply_changes(state, fail(device))
+    member = state.member(device)
+    assert member is not None
+    return state.with_member(replace(member, last_role=-1))
+
+
 def test_raid10_re_adds_only_into_the_role_the_member_had() -> None:
-    state = apply_changes(running_array(level=10, raid_disks=4), fail(B), level=4)
+    state = failed_without_its_role(running_array(level=10, raid_disks=4), B)
     back = apply_changes(state, re_add(B)).member(B)
     assert back is not None and back.role == 1
-    two = apply_changes(state, fail(D), level=4)
+    two = apply_changes(failed_without_its_role(state, D), AddRunningNode(ARRAY, N2))
     assert "the bitmaps show no writes" in refusal(two, re_add(B))
     assert "the bitmaps show no writes" in refusal(two, re_add(D))
 
@@ -505,14 +503,6 @@ def test_slots_are_bounded() -> None:
         ended += 1
     assert ended == SLOTS_MAX - 1
     assert "no bitmap slot is free" in refusal(state, AddRunningNode(ARRAY, N2))
-
-
-@pytest.mark.parametrize("order", [1, -1])
-def test_a_member_that_fails_as_a_node_dies_is_not_re_added_by_bitmap(order: int) -> None:
-    """The dead node's last write may have reached only the member that failed."""
-    both: list[ArrayChange] = [FailMember(ARRAY, B, "gone", N1.node), EndIncarnation(ARRAY, N2)]
-    state = apply_changes(running_array(N1, N2), *both[::order], level=4)
-    assert "the bitmaps show no writes" in refusal(state, ReAddMember(ARRAY, B, "/dev/b"))
 
 
 def eight_incarnations(boot: str) -> tuple[Incarnation, ...]:

@@ -4,7 +4,6 @@ import pytest
 
 from mdcluster.core.model.array import CheckResult, SyncKind
 from mdcluster.core.model.changes import BeginSync, CancelScrub, EndSync
-from mdcluster.core.model.features import required_level
 from tests.unit.core.samples import ARRAY, apply_changes, running_array
 
 
@@ -18,7 +17,6 @@ def test_only_a_complete_check_is_recorded(kind):
     assert apply_changes(state, EndSync(ARRAY, 2)).last_check == CheckResult(kind, 1000, 8)
 
 
-def test_a_check_without_a_time_stays_at_level_2():
+def test_a_check_that_release_0_2_began_without_a_time_leaves_no_result():
     state = apply_changes(running_array(), BeginSync(ARRAY, SyncKind.CHECK))
-    assert required_level(state) == 2
-    assert required_level(apply_changes(state, EndSync(ARRAY, 1, (), 8))) == 2
+    assert apply_changes(state, EndSync(ARRAY, 1, (), 8)).last_check is None

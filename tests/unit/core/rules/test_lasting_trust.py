@@ -66,10 +66,6 @@ def test_the_source_after_a_check_has_replaced_the_repair(steps, source):
     assert any("stays trusted" in x.reason for x in unfinished.waits(state)) == bool(source)
 
 
-def test_level_7_stores_no_lasting_trust():
-    assert apply_change(after(TRUST, *INTERRUPT), CHECK, others=(), level=7).lasting_trust is None
-
-
 @pytest.mark.parametrize(
     "steps",
     [

@@ -27,7 +27,7 @@ def mirror(uuid):
 def world(monkeypatch):
     monkeypatch.setattr(superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
     monkeypatch.setattr(writer_world, "array", mirror)
-    world = elected(blank_slots.READS_MAX + 2, level=7)
+    world = elected(blank_slots.READS_MAX + 2)
     world.node.reconfigure(may_lose_bits=lambda _: True)
     world.step(PeerDown(DEAD.node))
     world.run(world.now_ms + 4000)
@@ -63,7 +63,7 @@ def test_hung_reads_are_limited_and_hold_up_no_array(world):
 
 def test_a_first_commit_is_not_skipped_amid_its_write_once_the_cluster_is_small(monkeypatch):
     monkeypatch.setattr(superblock_pacer, "UNPACED_ARRAYS_MAX", 0)
-    world = writer_world.LargeWorld(superblock_pacer.WRITES_MAX + 1, level=7)
+    world = writer_world.LargeWorld(superblock_pacer.WRITES_MAX + 1)
     step, held = world.step, []
     world.step = lambda ev: held.append(ev) if isinstance(ev, SuperblocksWritten) else step(ev)
     while not held:
