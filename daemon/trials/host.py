@@ -117,7 +117,7 @@ class HostTrials:
         def find_problems() -> dict[str, str]:
             if is_kernel:
                 by_level = {level: self._kernel.problem({level}) for level in {*arrays.values()}}
-                return {name: by_level[level] for name, level in arrays.items() if by_level[level]}
+                return {name: why for name, level in arrays.items() if (why := by_level[level])}
             if not start_problem(nbd_dir, arrays):
                 return {}
             return {name: why for name in arrays if (why := start_problem(nbd_dir, [name]))}

@@ -154,7 +154,7 @@ class MemberCheck:
             why = reservations.problems.get(device, "")
             if self._registry.path_of(device) and not reservations.paths_of([device]):
                 why = "[fence] reservations does not list it"
-            found += [MemberDefect(device, Flaw.UNRESERVABLE, clipped(why))] if why else []
+            found += [MemberDefect(device, Flaw.UNRESERVABLE, clipped(str(why)))] if why else []
             await asyncio.sleep(0)  # A thousand look-ups in a row would delay heartbeats.
         return found
 
@@ -165,7 +165,7 @@ def _defect(
     if seen is None or (seen.device != member.device and not seen.problem):
         return MemberDefect(member.device, Flaw.UNREACHABLE, "it is not among the disks there")
     if why := seen.problem or why_unusable(seen, state, member):
-        return MemberDefect(member.device, Flaw.UNREACHABLE, clipped(why))
+        return MemberDefect(member.device, Flaw.UNREACHABLE, clipped(str(why)))
     if member in state.in_sync and (seen.version or ZERO_VERSION) < least:
         return MemberDefect(member.device, Flaw.OLD_COPY, seen.path)
     return None

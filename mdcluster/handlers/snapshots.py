@@ -116,7 +116,7 @@ class LocalSnapshots:
         """Return the path of the snapshot's member, rejecting clones and older copies of it."""
         (member,) = array.members
         result = await self._disks.prepare((DeviceClaim(member.device, "", b""),))
-        why = result.problem or next((why for _, why in result.missing), "")
+        why = str(result.problem) if result.problem else next((x for _, x in result.missing), None)
         if not why and result.found[0][1] < member.version_at_failure:
             why = "the device found here is an older copy"
         if why:

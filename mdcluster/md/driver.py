@@ -28,6 +28,7 @@ from mdcluster.core.model.array import ArrayState, Member, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies.reads import Demotions
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.md.activity import ActivitySample
@@ -148,8 +149,8 @@ class Driver(Protocol):
         An array that is assembled from a read-only state starts read-only.
         """
 
-    async def why_in_use(self, array: ArrayId) -> str:
-        """Return why the array is too busy to `stop`, or ''. The check may miss an opener."""
+    async def why_in_use(self, array: ArrayId) -> Refusal | None:
+        """Return why the array is too busy to `stop`, or None. The check may miss an opener."""
 
     async def set_bitmap(
         self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
@@ -205,8 +206,8 @@ class Driver(Protocol):
     def raises_block_size(self) -> bool:
         """Return whether a running array takes a member with larger blocks."""
 
-    async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        """Return why attaching a member, or with `reshape` a reshape, is unsafe now, or ''.
+    async def why_not_change(self, array: ArrayId, *, reshape: bool) -> Refusal | None:
+        """Return why attaching a member, or with `reshape` a reshape, is unsafe now, or None.
 
         Before either change, the kernel waits for all outstanding member I/O, forever if that I/O
         fails. Before Linux 6.7, only a reshape waits.

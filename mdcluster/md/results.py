@@ -95,5 +95,5 @@ class SyncStep:
     blank: BlankSpace | None = None  # None unless a member is thin
 
 
-SourceCheck = Callable[[ArrayId, Collection[DeviceId]], Awaitable[str]]
+SourceCheck = Callable[[ArrayId, Collection[DeviceId]], Awaitable[str | None]]
 """A search of a sync's source members for writes from outside the cluster. '' means none."""

@@ -174,8 +174,8 @@ def plan_adoption(
     return AdoptArray(state.uuid, state, paths, newest.superblock.events, clustered=clustered)
 
 
-def check_for_newer_member(change: AdoptArray, scans: Iterable[DeviceScan]) -> str:
-    """Return an error if a disk that the user did not name has newer data of the array, or ''.
+def check_for_newer_member(change: AdoptArray, scans: Iterable[DeviceScan]) -> Refusal | None:
+    """Return an error if a disk that the user did not name has newer data of the array, or None.
 
     Only `--adopt --force` of another cluster's array needs this, as it may leave out members.
     """
@@ -189,11 +189,12 @@ def check_for_newer_member(change: AdoptArray, scans: Iterable[DeviceScan]) -> s
             continue
         has_data = sb.role <= ROLE_MAX and not sb.feature_map & FEATURE_RECOVERY
         if has_data and not seen.lost_header and sb.events > change.events + margin:
-            return (
+            return Refusal(
+                Code.FAILED,
                 f"{seen.path} has newer data of this array; adopt it instead of the outdated "
-                "members, and --add those afterwards"
+                "members, and --add those afterwards",
             )
-    return ""
+    return None
 
 
 def _member_problems(members: Sequence[PlainMember], newest: PlainMember) -> Iterator[str]:

@@ -22,6 +22,7 @@ from uuid import UUID
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, NodeId
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.host.blockdev import DiskIdentity
@@ -401,8 +402,8 @@ def encode_ring_payload(entry: Entry) -> bytes:
     return payload
 
 
-def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
-    """Test that this node can write and read the member. Return the error, or ''.
+def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> Refusal | None:
+    """Test that this node can write and read the member. Return the error, or None.
 
     The test rewrites a block of this node's commit ring with its current contents. A node without a
     ring on the member only reads.
@@ -411,7 +412,7 @@ def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
         proof = verify_member(path, array, device)
         voter = _commit_ring_index(proof.header, node) if proof.header is not None else None
         if proof.header is None or voter is None:
-            return ""
+            return None
         at = proof.header.area.ring_offset_bytes(voter)
         with (
             DeviceReader(path) as reader,
@@ -420,7 +421,7 @@ def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
             block = reader.read(at, BLOCK)
             own.write(at, block)
             if reader.read(at, BLOCK) != block:
-                return f"{path}: read-back verification failed at byte {at}"
+                return Refusal(Code.FAILED, f"{path}: read-back verification failed at byte {at}")
     except (errors.MembersError, MetadataError) as error:
-        return str(error)
-    return ""
+        return Refusal(Code.FAILED, str(error))
+    return None

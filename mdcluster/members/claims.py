@@ -63,10 +63,12 @@ def why_not_claim(
     scans: Sequence[DeviceScan],
     arrays: Iterable[ArrayState],
     force: bool,
-) -> str:
-    """Return why these disks cannot become members, or ''. `scans` has one scan per member.
+    code: Code,
+) -> Refusal | None:
+    """Return why these disks cannot become members, or None. `scans` has one scan per member.
 
     All warnings about overwriting data are reported together, because `force` overrides them all.
+    A refusal whose cause has no code of its own gets `code`.
     """
     names: dict[DiskIdentity, str] = {}
     known = tuple(arrays)
@@ -74,23 +76,25 @@ def why_not_claim(
     warnings = []
     for member, seen in zip(members, scans, strict=True):
         if seen.problem or seen.identity is None:
-            return seen.problem or f"{member.path}: cannot be read"
+            return Refusal(code, seen.problem or f"{member.path}: cannot be read")
         if seen.identity in names:
             other = names[seen.identity]
-            return f"{member.path} is the same device as {other}: it is named twice"
+            return Refusal(code, f"{member.path} is the same device as {other}: it is named twice")
         names[seen.identity] = member.path
         if state is not None and (
             state.member(member.device) or state.removed_member(member.device)
         ):
             in_use = state.member(member.device) in state.writable
             restored = force and in_use and seen.ids_if_overwritten == (array, member.device)
-            problem = _size_problem(member, seen) or (
-                "" if restored else _why_not_re_add(state, member, seen)
+            problem = _size_problem(member, seen, code) or (
+                None if restored else _why_not_re_add(state, member, seen, code)
             )
             if seen.other_cluster:
                 problem = _adopted_elsewhere_error(state, member.device, member.path, seen)
         else:
-            problem = _size_problem(member, seen) or _in_use_problem(member, seen, state, known)
+            problem = _size_problem(member, seen, code) or _in_use_problem(
+                member, seen, state, known, code
+            )
             if state is None or not _is_of_forgotten_array(seen, known):
                 warnings.append(_overwrite_warning(array, member, seen, state))
         if problem:
@@ -99,7 +103,7 @@ def why_not_claim(
     return (
         Refusal(Code.NEEDS_CONFIRMATION, "; ".join(unconfirmed), OVERWRITE_HINT)
         if unconfirmed
-        else ""
+        else None
     )
 
 
@@ -117,13 +121,15 @@ def _is_of_forgotten_array(seen: DeviceScan, arrays: Iterable[ArrayState]) -> bo
     return ours and all(state.uuid != seen.array for state in arrays)
 
 
-def _size_problem(member: NewMember, seen: DeviceScan) -> str:
+def _size_problem(member: NewMember, seen: DeviceScan, code: Code) -> Refusal | None:
     needed = (member.data_offset_sectors + member.data_size_sectors) * SECTOR
     least = max(needed, NONCE_OFFSET_BYTES + BLOCK)
     if seen.size_bytes >= least:
-        return ""
+        return None
     missing = -(-(least - seen.size_bytes) // 1024)
-    return f"{member.path} is too small: {seen.size_bytes // 1024}K, {missing}K are missing"
+    return Refusal(
+        code, f"{member.path} is too small: {seen.size_bytes // 1024}K, {missing}K are missing"
+    )
 
 
 def _adopted_elsewhere_error(
@@ -133,26 +139,32 @@ def _adopted_elsewhere_error(
     return adopted_elsewhere_message(path, seen.other_cluster, hint)
 
 
-def _why_not_re_add(state: ArrayState, member: NewMember, seen: DeviceScan) -> str:
+def _why_not_re_add(
+    state: ArrayState, member: NewMember, seen: DeviceScan, code: Code
+) -> Refusal | None:
     """Refuse a re-add unless the disk has the member's metadata and mdadm has not written to it."""
     cause = f"{member.path} does not have that member's metadata: it was wiped or exchanged"
     if (seen.array, seen.device) == (state.uuid, member.device) and not seen.lost_header:
         if not seen.plain_md_problem:
-            return ""
+            return None
         cause = f"{member.path}: {seen.plain_md_problem}"
     removal = ("--remove", member.device) if state.member(member.device) else ()
     cure = mdcadm(state.name, *removal, "--add", member.path)
-    return Hint(cause, "; to use it as a new member, run ", cure)
+    return Refusal(code, Hint(cause, "; to use it as a new member, run ", cure))
 
 
 def _in_use_problem(
-    member: NewMember, seen: DeviceScan, state: ArrayState | None, arrays: tuple[ArrayState, ...]
-) -> str:
-    """Return the refusal of `permit_overwrite` in the words that suit a new member, or ''."""
+    member: NewMember,
+    seen: DeviceScan,
+    state: ArrayState | None,
+    arrays: tuple[ArrayState, ...],
+    code: Code,
+) -> Refusal | None:
+    """Return the refusal of `permit_overwrite` in the words that suit a new member, or None."""
     device = seen.device or (DeviceId(str(seen.nonce.device)) if seen.nonce else None)
     target = Target(member.path, device, seen.twin, seen.device_id_in_nonce)
     if not isinstance(refusal := permit_overwrite(target, arrays), Refusal):
-        return ""
+        return None
     for other in () if isinstance(seen.twin, Clone | Undecided) else arrays:
         if device is None or (present := other.member(device)) is None:
             continue
@@ -163,20 +175,20 @@ def _in_use_problem(
         if other is state:
             return Refusal(Code.CONFLICT, already_member_hint(other, present, member.path))
         cause = f"{member.path} is a member of array {other.name} (it is {present.state.label})"
-        return Hint(cause, "; ", remove_member_hint(other, present))
+        return Refusal(code, Hint(cause, "; ", remove_member_hint(other, present)))
     return refusal
 
 
 def _overwrite_warning(
     array: ArrayId, member: NewMember, seen: DeviceScan, state: ArrayState | None
-) -> str:
+) -> str | None:
     if seen.other_cluster and seen.array == array:
         return f"{member.path} belongs to another {seen.other_cluster}: it may have newer data"
     if isinstance(seen.twin, Clone) and seen.superblock is not None and not seen.other_cluster:
         return f"{member.path} appears to be a clone of {seen.twin.original}"
     if seen.superblock is not None and seen.array == array and not seen.written_by_mdadm:
         if not _has_newer_data(seen, state):
-            return ""  # The disk was removed from this array and returns as a new member.
+            return None  # The disk was removed from this array and returns as a new member.
         return (
             f"{member.path} was in use without the current in-sync members: it may have newer data"
         )
@@ -191,7 +203,7 @@ def _overwrite_warning(
         found = f"to contain {seen.foreign_data}"
     if found and state is not None and seen.block_bytes > state.block_bytes:
         found += f", and would raise the array's block size to {seen.block_bytes} bytes"
-    return f"{member.path} appears {found}" if found else ""
+    return f"{member.path} appears {found}" if found else None
 
 
 def _has_newer_data(seen: DeviceScan, state: ArrayState | None) -> bool:

@@ -1,5 +1,8 @@
 """Errors in accessing a member's metadata."""
 
+from collections.abc import Iterable
+
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import MdclusterError
 
 
@@ -25,3 +28,14 @@ class OldCopyError(MembersError):
 
 class OverwrittenError(MembersError):
     """A program outside the cluster has overwritten the member, so nothing was written."""
+
+
+def round_refusal(cause: str) -> Refusal:
+    """Refuse a step of the round before a commit, for a cause that has no code of its own."""
+    return Refusal(Code.PREPARE_FAILED, cause)
+
+
+def joined(failures: Iterable[Refusal | None]) -> Refusal | None:
+    """Return the failures of writes to several disks as one, or None if all writes succeeded."""
+    texts = [str(one) for one in failures if one is not None]
+    return Refusal(Code.FAILED, "; ".join(texts)) if texts else None

@@ -64,21 +64,11 @@ def _require_answer(reader: DeviceReader) -> None:
         reader.read(reader.size_bytes // 2 // BLOCK * BLOCK, BLOCK)
 
 
-def find_foreign_write(
-    path: str, expected: ExpectedMetadata, metadata: tuple[bytes, list[bytes]] | None = None
-) -> str | None:
-    """Describe a write from outside the cluster. Return '' if there was none, and None if the
-    disk gives no evidence either way. `metadata` is read unless it is given."""
-    verdict = judge_metadata(path, expected, metadata)
-    if isinstance(verdict, ForeignWrite):
-        return verdict.text
-    return None if verdict is None else ""
-
-
 def judge_metadata(
     path: str, expected: ExpectedMetadata, metadata: tuple[bytes, list[bytes]] | None = None
 ) -> ForeignWrite | Literal[DiskFinding.INTACT] | None:
-    """Return the verdict that `find_foreign_write` describes, for callers that act on its kind."""
+    """Look for a write from outside the cluster. Return None if the disk gives no evidence either
+    way. `metadata` is read unless it is given."""
     try:
         raw, headers = metadata or read_superblock_and_headers(path)
     except MetadataError:
@@ -113,24 +103,26 @@ def _metadata_is_intact(
     return is_own and is_new and may_belong_to_member(headers, found.set_uuid, found.device_uuid)
 
 
-def _describe_overwrite(seen: DeviceScan, expected: ExpectedMetadata, *, has_magic: bool) -> str:
+def _describe_overwrite(
+    seen: DeviceScan, expected: ExpectedMetadata, *, has_magic: bool
+) -> str | None:
     if seen.version is None:
-        return "" if has_magic else "its superblock is gone"
+        return None if has_magic else "its superblock is gone"
     if (seen.array, seen.device) != expected[:2]:
         return "it has the superblock of another device"
     if seen.plain_md_problem:
         return seen.plain_md_problem
-    return "its cluster metadata is gone" if seen.lost_header else ""
+    return "its cluster metadata is gone" if seen.lost_header else None
 
 
-def _describe_old_copy(seen: DeviceScan, expected: ExpectedMetadata) -> str:
+def _describe_old_copy(seen: DeviceScan, expected: ExpectedMetadata) -> str | None:
     if seen.version is None or seen.version >= expected.min_version:
-        return ""
+        return None
     # A deposed writer's delayed write may have reverted the superblock, so check the commit rings.
     device = read_member(seen.path)
     newest = CommitVersion(*device.newest_version)
     if newest >= expected.min_version or device.superblock is None:
-        return ""
+        return None
     return (
         f"it is an old copy, with events {newest.events} instead of {expected.min_version.events}"
     )

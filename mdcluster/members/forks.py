@@ -114,16 +114,17 @@ class ForkDetector:
             return None
         return ForkedMember(seen, seen.device, commit)
 
-    async def why_not_use(self, seen: DeviceScan) -> str:
-        """Return a refusal if the disk has, or may have, writes that its array lacks, or ''."""
+    async def why_not_use(self, seen: DeviceScan, code: Code) -> Refusal | None:
+        """Return a refusal if the disk has, or may have, writes that its array lacks.
+        The refusal has `code` if the disk cannot be checked."""
         try:
             found = await self.check(seen)
         except MdclusterError as error:
-            return f"cannot check {seen.path} for a fork: {error}"
+            return Refusal(code, f"cannot check {seen.path} for a fork: {error}")
         return (
             fork_error_message(seen.path, self.entries()[found.commit.key].state.name)
             if found
-            else ""
+            else None
         )
 
     async def scan(self, states: Iterable[ArrayState]) -> tuple[DeviceScan, ...]:

@@ -49,15 +49,15 @@ def _digest_of(before: bytes) -> bytes:
     return digest(before)[: NONCE_BYTES - _RANDOM_BYTES]
 
 
-def why_plain_member_unusable(nonce: Nonce | None, used_since: bool) -> str:
-    """Return why the cluster must not use a plain md member, or '' if it is being adopted."""
+def why_plain_member_unusable(nonce: Nonce | None, used_since: bool) -> str | None:
+    """Return why the cluster must not use a plain md member, or None if it is being adopted."""
     if nonce is None:
         return (
             "it has the superblock of a plain md array: it was released, or restored from an old "
             "copy"
         )
     if not used_since:
-        return ""
+        return None
     return (
         "mdadm has written to it since the cluster claimed it, so it is left untouched "
         "(docs/guide/INSTALL.md, Members and auto-assembly)"

@@ -25,8 +25,8 @@ class VerifiedMember:
     superblock: Superblock | None
     header: AreaHeader | None
     has_nonce: bool
-    plain_md_problem: str = ""
-    """Why the cluster must not use this disk, if its superblock lacks the guard bit, or ''."""
+    plain_md_problem: str | None = None
+    """Why the cluster must not use this disk, if its superblock lacks the guard bit."""
     is_cluster_member: bool = False
     """Whether the guard bit is set, or was cleared only by a deposed writer's delayed --release."""
 
@@ -64,7 +64,7 @@ def verify_member(path: str, array: UUID, device: UUID) -> VerifiedMember:
     if superblock is None or not ours:
         return VerifiedMember(None, header, nonce is not None)
     guarded = superblock.has_guard_bit or is_delayed_release(path, superblock, header, used_since)
-    plain = "" if guarded else why_plain_member_unusable(nonce, used_since)
+    plain = None if guarded else why_plain_member_unusable(nonce, used_since)
     return VerifiedMember(superblock, header, nonce is not None, plain, guarded)
 
 

@@ -255,7 +255,7 @@ def _add_all(
     state = find_array(arrays, args.array)
     devices = [scan_of(name, scans) for name in names]
     members = [_new_member(state, seen, new_uuid) for seen in devices]
-    if problem := why_not_claim(state.uuid, members, devices, arrays, args.force):
+    if problem := why_not_claim(state.uuid, members, devices, arrays, args.force, Code.INVALID):
         raise RequestError(prefixed(f"{state.name}: cannot add the device", problem))
     return [
         ChangeRequest(

@@ -13,7 +13,7 @@ from mdcluster.core.model.changes import CreateArray, ForgetArray, NewMember
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.ids import MEMBERS_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
-from mdcluster.core.model.reasons import Code, Refusal, as_refusal, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, prefixed
 from mdcluster.core.model.refusal_texts import FORCE_HINT, OVERWRITE_HINT
 from mdcluster.core.rules.copies.twins import Clone, Undecided
 from mdcluster.core.rules.creation import name_conflict
@@ -115,7 +115,7 @@ def create(
         for role, seen in enumerate(devices)
         if seen is not None
     )
-    problem = why_not_claim(array, members, present, arrays, force)
+    problem = why_not_claim(array, members, present, arrays, force, Code.INVALID)
     if args.size_sectors is None and not force:
         problem = _with_size_warning(problem, present, plan)
     if problem:
@@ -247,19 +247,21 @@ def _data_offset_on(seen: DeviceScan, args: CreateArgs, plan: MemberLayout) -> i
     return plan.data_offset_sectors
 
 
-def _with_size_warning(problem: str, devices: Sequence[DeviceScan], plan: MemberLayout) -> str:
+def _with_size_warning(
+    problem: Refusal | None, devices: Sequence[DeviceScan], plan: MemberLayout
+) -> Refusal | None:
     """Add mdadm's warning about a much larger disk, often the wrong one, to `problem` (Create.c).
     All warnings are shown together, because one confirmation overrides them all."""
     largest = max(devices, key=lambda seen: seen.size_bytes)
     size = plan.component_size_sectors
     room = largest.size_bytes // SECTOR - plan.data_offset_sectors
-    other = as_refusal(problem)
-    certain = problem and other.code != Code.NEEDS_CONFIRMATION
+    certain = problem is not None and problem.code != Code.NEEDS_CONFIRMATION
     if certain or (room - size) * 100 <= room:
         return problem
     unlike = f"largest drive ({largest.path}) exceeds size ({size // 2}K) by more than 1%"
-    cause = f"{unlike}; {other.cause}" if problem else unlike
-    return Refusal(Code.NEEDS_CONFIRMATION, cause, other.hint or FORCE_HINT)
+    if problem is None:
+        return Refusal(Code.NEEDS_CONFIRMATION, unlike, FORCE_HINT)
+    return Refusal(problem.code, f"{unlike}; {problem.cause}", problem.hint or FORCE_HINT)
 
 
 def _with_data_offset(

@@ -52,7 +52,9 @@ def import_clone(
         slot_count=old.slot_count,
         unreadable=old.unreadable,
     )
-    if problem := why_not_claim(change.array, change.members, scans, array_states(view), True):
+    if problem := why_not_claim(
+        change.array, change.members, scans, array_states(view), True, Code.INVALID
+    ):
         raise RequestError(problem)
     note = f"{change.name} has the data of {', '.join(one.path for one in plan.sources)}"
     if old.running:

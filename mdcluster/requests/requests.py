@@ -481,7 +481,7 @@ class RequestBuilder:
         paths = [x.change.path for x in requests if isinstance(x.change, ReAddMember)]
         if self._detector is not None and paths:
             for seen in (await self._devices.look(paths)).values():
-                if why := await self._detector.why_not_use(seen):
+                if why := await self._detector.why_not_use(seen, Code.INVALID):
                     raise RequestError(why)
 
     BUILDERS: Final[Mapping[Verb, Callable[["RequestBuilder", Verb, Any], Awaitable[Changes]]]] = {

@@ -53,8 +53,8 @@ def quorum_warnings(settings: QuorumSettings, voters: int) -> Iterator[str]:
         yield from filter(None, [quota_warning(settings)])
 
 
-def quota_warning(settings: QuorumSettings) -> str:
-    """Return a warning if etcd's quota is filling up, or "". This opens a separate connection."""
+def quota_warning(settings: QuorumSettings) -> str | None:
+    """Return a warning if etcd's quota is filling up, or None. This opens a separate connection."""
     with suppress(MdclusterError), closing(_open_etcd(settings, "check")) as etcd:
         return etcd.quota_warning()
-    return ""
+    return None

@@ -34,12 +34,12 @@ class EtcdWitness:
     def close(self) -> None:
         self._gateway.close()
 
-    def quota_warning(self) -> str:
+    def quota_warning(self) -> str | None:
         used, quota = self._gateway.metrics(
             "etcd_mvcc_db_total_size_in_bytes", "etcd_server_quota_backend_bytes"
         )
         if not 0 < quota <= 2 * used:
-            return ""
+            return None
         return (
             f"etcd uses {used / quota:.0%} of its quota, and refuses all writes when that is full: "
             "run etcdctl compact and defrag, and set --auto-compaction-retention"

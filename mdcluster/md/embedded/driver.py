@@ -19,6 +19,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.reads import Demotions
 from mdcluster.formatting import plural
 from mdcluster.host.blockdev import DiskIdentity
@@ -236,15 +237,15 @@ class EmbeddedDriver(WithoutKernel):
             await assembled_array.sync.stop()
             assembled_array.sync = None
 
-    async def why_in_use(self, array: ArrayId) -> str:
+    async def why_in_use(self, array: ArrayId) -> Refusal | None:
         assembled_array = self._get_array(array)
         if assembled_array.array.members.failure_pending and not assembled_array.array.is_spectator:
             await asyncio.sleep(STOP_DRAIN_TIMEOUT_S)  # Give the cluster time to unblock writes.
         try:
             _refuse_if_in_use(assembled_array)
         except ArrayBusyError as error:
-            return str(error)
-        return ""
+            return Refusal(Code.PREPARE_FAILED, str(error))
+        return None
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         assembled_array = self._get_array(array)
@@ -328,14 +329,16 @@ class EmbeddedDriver(WithoutKernel):
             await attached.io.close()
             raise
 
-    async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
+    async def why_not_change(self, array: ArrayId, *, reshape: bool) -> Refusal | None:
         members = self._get_array(array).array.members
         for member in members:
             if members.is_last_good(member) and member.io.is_gone:
-                return LAST_COPY_GONE_MESSAGE.format(member.io.path)
+                return Refusal(Code.PREPARE_FAILED, LAST_COPY_GONE_MESSAGE.format(member.io.path))
             if reshape and member.faulty and member.io.writes_in_flight:
-                return f"a write to {member.io.path} has not returned yet"
-        return ""
+                return Refusal(
+                    Code.PREPARE_FAILED, f"a write to {member.io.path} has not returned yet"
+                )
+        return None
 
     async def mark_in_sync(
         self, array: ArrayId, devices: Iterable[DeviceId]

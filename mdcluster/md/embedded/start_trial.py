@@ -12,8 +12,8 @@ _SCRATCH_NAME: Final = ".trial"
 """No array's socket has a shorter name, so this one fits wherever any of them does."""
 
 
-def start_problem(nbd_dir: Path, names: Collection[str]) -> str:
-    """Return why one of these arrays could not be served, or ''. This call blocks."""
+def start_problem(nbd_dir: Path, names: Collection[str]) -> str | None:
+    """Return why one of these arrays could not be served, or None. This call blocks."""
     scratch = nbd_dir / _SCRATCH_NAME
     try:
         for path in (nbd_dir / f"{name}.sock" for name in sorted(names)):
@@ -27,7 +27,7 @@ def start_problem(nbd_dir: Path, names: Collection[str]) -> str:
         scratch.unlink()
     except OSError as error:
         return f"no socket can be created in {nbd_dir}: {error.strerror}"
-    return ""
+    return None
 
 
 def _is_in_the_way(path: Path) -> bool:

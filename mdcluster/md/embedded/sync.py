@@ -49,7 +49,7 @@ class SyncCopier:
         kind: SyncKind,
         position_sectors: int,
         gate_check: GateCheck,
-        find_foreign_write: Callable[[Collection[DeviceId]], Awaitable[str]] | None = None,
+        find_foreign_write: Callable[[Collection[DeviceId]], Awaitable[str | None]] | None = None,
         *,
         scrub: Scrub | None = None,
     ) -> None:

@@ -34,7 +34,7 @@ async def settle(array_name: str) -> None:
             log.warning("/dev/md/%s may briefly disappear: %s", array_name, problem)
 
 
-async def _settle_device(device: Path) -> str:
+async def _settle_device(device: Path) -> str | None:
     """Queue one more event and wait for it. `udevadm settle` would also wait for dead disks."""
     try:
         process = await asyncio.create_subprocess_exec(
@@ -50,4 +50,4 @@ async def _settle_device(device: Path) -> str:
         with suppress(ProcessLookupError):
             process.kill()
         await process.wait()
-    return f"udevadm exited with code {code}" if code else ""
+    return f"udevadm exited with code {code}" if code else None

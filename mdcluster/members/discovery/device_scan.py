@@ -109,10 +109,10 @@ class DeviceScan:
         return self.nonce is not None and not self.changed_since_nonce
 
     @property
-    def plain_md_problem(self) -> str:
-        """Why the cluster must not use this disk, if its superblock lacks the guard bit, or ''."""
+    def plain_md_problem(self) -> str | None:
+        """Why the cluster must not use this disk, if its superblock lacks the guard bit."""
         if self.superblock is None or self.superblock.has_guard_bit or self.has_delayed_release:
-            return ""
+            return None
         return why_plain_member_unusable(
             self.nonce if self._nonce_matches_superblock else None, self.changed_since_nonce
         )

@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ZERO_VERSION,
@@ -32,7 +33,7 @@ from mdcluster.members import area, errors
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.disks import stable_name
 from mdcluster.members.discovery.registry import DeviceRegistry
-from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write
+from mdcluster.members.foreign_writes import ExpectedMetadata, judge_metadata
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.ownership import Ownership, other_cluster
 from mdcluster.members.records import read_last_commit
@@ -192,8 +193,8 @@ class DiskAccess:
     def write_if_intact(self, path: str, expected: ExpectedMetadata, write: Callable[[], T]) -> T:
         """Call `write` unless the member was adopted or overwritten. Writing would hide that."""
         self.ownership.check(path)
-        if why := find_foreign_write(path, expected):
-            raise errors.OverwrittenError(why)
+        if isinstance(found := judge_metadata(path, expected), ForeignWrite):
+            raise errors.OverwrittenError(found.text)
         return write()
 
     async def run_metadata_write(self, path: str, write: Callable[[], T]) -> T:
@@ -208,12 +209,12 @@ class DiskAccess:
 
         return await self.workers.run(path, self.timing.write_deadline_ms, counted)
 
-    async def try_metadata_write(self, path: str, call: Callable[[], None]) -> str:
+    async def try_metadata_write(self, path: str, call: Callable[[], None]) -> Refusal | None:
         try:
             await self.run_metadata_write(path, call)
         except MdclusterError as error:
-            return str(error)
-        return ""
+            return error.refusal
+        return None
 
 
 def _image_block_bytes(path: str) -> int:

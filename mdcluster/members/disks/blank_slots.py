@@ -3,11 +3,12 @@
 from functools import partial
 
 from mdcluster.core.model.array import ArrayState
+from mdcluster.core.rules.copies.records import DiskFinding
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.errors import MdclusterError
 from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.members.disks.access import DiskAccess
-from mdcluster.members.foreign_writes import ExpectedMetadata, expected_metadata, find_foreign_write
+from mdcluster.members.foreign_writes import ExpectedMetadata, expected_metadata, judge_metadata
 from mdcluster.members.slots import area_layout
 from mdcluster.metadata.bitmap_slot import strip_header
 from mdcluster.metadata.device import DeviceReader
@@ -38,4 +39,6 @@ def _is_blank_on(path: str, expected: ExpectedMetadata, state: ArrayState, index
     if int.from_bytes(bits, "little") & ((1 << chunks) - 1):
         return False
     # The slot would also be blank on a clone, or on a disk that was erased.
-    return identity_of(path) == expected.identity and find_foreign_write(path, expected) == ""
+    return (
+        identity_of(path) == expected.identity and judge_metadata(path, expected) is DiskFinding.INTACT
+    )

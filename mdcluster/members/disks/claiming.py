@@ -28,8 +28,11 @@ from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.disks.access import DiskAccess
 from mdcluster.members.disks.identifying import with_twins
 from mdcluster.members.disks.membership import Membership
+from mdcluster.members.errors import round_refusal
 
 PENDING_CLAIMS_MAX = 64
+
+Nonces = tuple[tuple[DeviceId, bytes], ...]
 
 
 class Claims:
@@ -78,19 +81,19 @@ class Claims:
         if force and (
             problem := check_for_newer_member(change, await self._disks.registry.scan(paths))
         ):
-            raise errors.MembersError(problem)
+            raise errors.MembersError(str(problem))
         return change
 
-    async def _adoption_mismatch(self, adopt: AdoptArray, force: bool) -> str:
-        """Read the members again, and return why they no longer match `adopt`, or ''."""
+    async def _adoption_mismatch(self, adopt: AdoptArray, force: bool) -> Refusal | None:
+        """Read the members again, and return why they no longer match `adopt`, or None."""
         try:
             name = None if adopt.state.set_name else adopt.state.name  # the user's --name, if any
             found = await self.adoption(adopt.paths, name, force)
         except MdclusterError as error:
-            return str(error)
+            return round_refusal(str(error))
         if found == adopt:
-            return ""
-        return (
+            return None
+        return round_refusal(
             f"{adopt.state.name}: its members have changed since they were read, or differ on "
             "this node; try again"
         )
@@ -102,11 +105,11 @@ class Claims:
         members: Sequence[NewMember],
         force: bool,
         adopt: AdoptArray | None = None,
-    ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
-        """Write a nonce to each disk. Return (error, ()) or ('', the nonce of each device)."""
+    ) -> Nonces | Refusal:
+        """Write a nonce to each disk. Return the nonce of each device."""
         members = [await self._with_local_path(member) for member in members]
         if lost := next((m.device for m in members if not m.path), None):
-            return Refusal(Code.NOT_FOUND, f"member {lost} was not found"), ()
+            return Refusal(Code.NOT_FOUND, f"member {lost} was not found")
         scans: Sequence[DeviceScan] = await self._disks.registry.scan_devices(
             m.path for m in members
         )
@@ -118,17 +121,18 @@ class Claims:
             problem = await self._adoption_mismatch(adopt, force)
         else:
             problem = await self._why_forked(members, scans, force)
-            problem = problem or why_not_claim(array, members, scans, self._disks.arrays(), force)
+            problem = problem or why_not_claim(
+                array, members, scans, self._disks.arrays(), force, Code.PREPARE_FAILED
+            )
             problem = problem or await self._block_size_problem(array, members, scans, force)
         permits = []
         for member, seen in zip(members, scans, strict=True):
             permit = self._disks.permit(seen, seen.device, member.device)
             if isinstance(permit, Refusal):
-                is_final = problem and self._disks.attached_as(seen) is None
-                return problem if is_final else permit, ()
+                return problem if problem and self._disks.attached_as(seen) is None else permit
             permits.append(permit)
         if problem := problem or self._concurrent_claim_problem(scans):
-            return problem, ()
+            return problem
         wanted = {seen.identity for seen in scans}
         self._disks_being_claimed |= wanted
         try:
@@ -138,31 +142,35 @@ class Claims:
 
     async def _why_forked(
         self, members: Sequence[NewMember], scans: Sequence[DeviceScan], force: bool
-    ) -> str:
+    ) -> Refusal | None:
         """Return an error if a disk holds a fork of its array. `force` allows it, but no re-add."""
         for member, seen in zip(members, scans, strict=True):
             overruled = force and seen.device != member.device
-            if not overruled and (why := await self._disks.forks.why_not_use(seen)):
+            if not overruled and (
+                why := await self._disks.forks.why_not_use(seen, Code.PREPARE_FAILED)
+            ):
                 return why
-        return ""
+        return None
 
     async def _block_size_problem(
         self, array: ArrayId, members: Sequence[NewMember], scans: Sequence[DeviceScan], force: bool
-    ) -> str:
+    ) -> Refusal | None:
         for state in (one for one in self._disks.arrays() if one.uuid == array):
             for member, seen in zip(members, scans, strict=True):
                 known = state.member(member.device) or state.removed_member(member.device)
                 accepted = force or known is not None
                 if why := await self._disks.block_size_refusal(state, seen, force=accepted):
                     return why
-        return ""
+        return None
 
-    def _concurrent_claim_problem(self, scans: Sequence[DeviceScan]) -> str:
+    def _concurrent_claim_problem(self, scans: Sequence[DeviceScan]) -> Refusal | None:
         taken = self._disks_being_claimed | {
             one.identity for one in self.claimed_disks if not one.lock.released
         }
-        busy = next((seen.path for seen in scans if seen.identity in taken), "")
-        return busy and Refusal(
+        busy = next((seen.path for seen in scans if seen.identity in taken), None)
+        if busy is None:
+            return None
+        return Refusal(
             Code.BUSY, f"{busy}: Device or resource busy (it is being added to an array)"
         )
 
@@ -173,20 +181,19 @@ class Claims:
         members: Sequence[NewMember],
         scans: Sequence[DeviceScan],
         permits: Sequence[Permit],
-    ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
+    ) -> Nonces | Refusal:
         disks = zip(members, scans, permits, strict=True)
         answers = await asyncio.gather(*(self._claim_disk(array, *disk) for disk in disks))
         claimed = [answer for answer in answers if isinstance(answer, ClaimedDisk)]
-        problems = [answer for answer in answers if isinstance(answer, str)]
+        problems = [answer for answer in answers if isinstance(answer, Refusal)]
         if problems:
             await self._undo_claims(claimed)
-            return problems[0], ()
+            return problems[0]
         while len(self._claims_by_op) >= PENDING_CLAIMS_MAX:
             for one in self._claims_by_op.pop(next(iter(self._claims_by_op))):
                 one.lock.release()
         self._claims_by_op[op] = claimed
-        values = tuple((m.device, one.nonce.value) for m, one in zip(members, claimed, strict=True))
-        return "", values
+        return tuple((m.device, one.nonce.value) for m, one in zip(members, claimed, strict=True))
 
     async def _with_local_path(self, member: NewMember) -> NewMember:
         """Give a current or former member its path on this host, which is found by UUID."""
@@ -204,7 +211,7 @@ class Claims:
 
     async def _claim_disk(
         self, array: ArrayId, member: NewMember, seen: DeviceScan, permit: Permit
-    ) -> ClaimedDisk | str:
+    ) -> ClaimedDisk | Refusal:
         # md on this host keeps a faulty member open with O_EXCL until the member is removed.
         attached = any(
             state.member(member.device) not in (None, *state.writable)
@@ -223,31 +230,33 @@ class Claims:
         try:
             disk = await self._disks.run_metadata_write(member.path, call)
         except MdclusterError as error:
-            return str(error)
+            return round_refusal(str(error))
         self._disks.area_caches.pop(member.device, None)
         self._disks.registry.remember(member.device, member.path)
         return disk
 
-    async def drop_nonces(self, op: int) -> str:
-        """Restore the blocks that operation `op` overwrote with nonces. Return errors, or ''."""
+    async def drop_nonces(self, op: int) -> Refusal | None:
+        """Restore the blocks that operation `op` overwrote with nonces. Return errors, or None."""
         return await self._undo_claims(self._claims_by_op.pop(op, []))
 
-    async def _undo_claims(self, claimed: Sequence[ClaimedDisk]) -> str:
+    async def _undo_claims(self, claimed: Sequence[ClaimedDisk]) -> Refusal | None:
         calls = (
             self._disks.try_metadata_write(
                 one.path, partial(undo_claim, one, self._disks.gate.check)
             )
             for one in claimed
         )
-        problems = [why for why in await asyncio.gather(*calls) if why]
+        answers = await asyncio.gather(*calls)
         for one in claimed:
             self._disks.registry.forget(DeviceId(str(one.nonce.device)))
-        return "; ".join(problems)
+        return errors.joined(answers)
 
 
-def _why_fork_members_changed(adopt: AdoptArray, scans: Sequence[DeviceScan]) -> str:
+def _why_fork_members_changed(adopt: AdoptArray, scans: Sequence[DeviceScan]) -> Refusal | None:
     for member, seen in zip(adopt.members, scans, strict=True):
         same = (seen.array, seen.device) == (adopt.array, member.device) and not seen.other_cluster
         if not same or seen.version is None or seen.version.events > adopt.events:
-            return seen.problem or f"{member.path} has changed since it was read; try again"
-    return ""
+            return round_refusal(
+                seen.problem or f"{member.path} has changed since it was read; try again"
+            )
+    return None

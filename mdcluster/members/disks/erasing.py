@@ -16,6 +16,7 @@ from mdcluster.members.disks.access import DiskAccess
 from mdcluster.members.disks.claiming import Claims
 from mdcluster.members.disks.identifying import with_twins
 from mdcluster.members.disks.membership import Membership
+from mdcluster.members.errors import round_refusal
 
 
 class Eraser:
@@ -26,8 +27,10 @@ class Eraser:
         self._membership = membership
         self._claims = claims
 
-    async def erase(self, array: ArrayId, device: DeviceId, path: str, force: bool) -> str:
-        """Erase a device's md and cluster metadata. Return the error, or ''.
+    async def erase(
+        self, array: ArrayId, device: DeviceId, path: str, force: bool
+    ) -> Refusal | None:
+        """Erase a device's md and cluster metadata. Return the error, or None.
 
         `path` is only a hint, unless `device` comes from `at_path_only`. `force` also erases a
         forked disk, or a disk of another cluster.
@@ -41,12 +44,12 @@ class Eraser:
             same = [one for one in scans if one.member_ids == (array, device)]
             if len(same) != 1:
                 found = " and ".join(one.path for one in same) or f"none of {len(scans)} devices"
-                return f"{path}: {found} on the writer has that superblock"
+                return round_refusal(f"{path}: {found} on the writer has that superblock")
             (seen,) = same
         permit = self._permit(seen, array, device, force)
         if isinstance(permit, Refusal):
             return permit
-        if not force and (why := await disks.forks.why_not_use(seen)):
+        if not force and (why := await disks.forks.why_not_use(seen, Code.PREPARE_FAILED)):
             return why
         call = partial(overwriting.erase_metadata, permit, seen, disks.gate.check)
         why = await disks.try_metadata_write(seen.path, call)

@@ -22,6 +22,7 @@ from mdcluster.core.model.ids import (
     DeviceId,
     NodeId,
 )
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies.twins import Answer
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
@@ -30,7 +31,7 @@ from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.disks.access import DiskAccess
 from mdcluster.members.disks.blank_slots import is_slot_blank
-from mdcluster.members.disks.claiming import Claims
+from mdcluster.members.disks.claiming import Claims, Nonces
 from mdcluster.members.disks.erasing import Eraser
 from mdcluster.members.disks.identifying import with_twins
 from mdcluster.members.disks.membership import CallNode, Membership
@@ -184,10 +185,10 @@ class MemberDisks:
         members: Sequence[NewMember],
         force: bool,
         adopt: AdoptArray | None = None,
-    ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
+    ) -> Nonces | Refusal:
         return await self._claims.write_nonces(op, array, members, force, adopt)
 
-    async def drop_nonces(self, op: int) -> str:
+    async def drop_nonces(self, op: int) -> Refusal | None:
         return await self._claims.drop_nonces(op)
 
     async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
@@ -196,7 +197,7 @@ class MemberDisks:
     async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool = False) -> FoundDevices:
         return await self._verifier.prepare(claims, named=named)
 
-    async def size_problem(self, array: ArrayId, size_sectors: int) -> str:
+    async def size_problem(self, array: ArrayId, size_sectors: int) -> Refusal | None:
         return await self._verifier.size_problem(array, size_sectors)
 
     async def write_superblocks(
@@ -204,17 +205,19 @@ class MemberDisks:
     ) -> WriteResults:
         return await self._writer.write_superblocks(entry, on_members, late_writes=late_writes)
 
-    async def zero_slot(self, state: ArrayState, index: int) -> str:
+    async def zero_slot(self, state: ArrayState, index: int) -> Refusal | None:
         return await self._writer.zero_slot(state, index)
 
     async def is_slot_blank(self, state: ArrayState, index: int) -> bool:
         return await is_slot_blank(self._disks, state, index)
 
-    async def clear_own_slot(self, state: ArrayState, index: int) -> str:
+    async def clear_own_slot(self, state: ArrayState, index: int) -> Refusal | None:
         return await self._writer.clear_own_slot(state, index)
 
-    async def probe(self, state: ArrayState, device: DeviceId) -> str:
+    async def probe(self, state: ArrayState, device: DeviceId) -> Refusal | None:
         return await self._writer.probe(state, device)
 
-    async def erase(self, array: ArrayId, device: DeviceId, path: str, force: bool) -> str:
+    async def erase(
+        self, array: ArrayId, device: DeviceId, path: str, force: bool
+    ) -> Refusal | None:
         return await self._eraser.erase(array, device, path, force)

@@ -13,7 +13,7 @@ from mdcluster.core.model.ids import (
     CommitVersion,
     DeviceId,
 )
-from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies import twins
 from mdcluster.errors import MdclusterError
 from mdcluster.host.blockdev import duplicate_device_advice, read_attribute, sysfs_dir
@@ -22,6 +22,7 @@ from mdcluster.members.discovery.device_scan import DeviceScan, identity_of, loc
 from mdcluster.members.disks.access import DiskAccess
 from mdcluster.members.disks.claiming import Claims
 from mdcluster.members.disks.membership import Membership
+from mdcluster.members.errors import round_refusal
 from mdcluster.members.ownership import adopted_elsewhere_message
 from mdcluster.metadata.scan import read_member
 from mdcluster.scheduling.workers import IoTimeoutError
@@ -33,7 +34,7 @@ STABLE_PATH_ADVICE = "use a path that is the same on all nodes, see /dev/disk/by
 class FoundDevices:
     """The result of `MemberDisks.prepare`, which becomes the core's `Prepared` event."""
 
-    problem: str
+    problem: Refusal | None
     found: tuple[tuple[DeviceId, CommitVersion], ...] = ()
     missing: tuple[tuple[DeviceId, str], ...] = ()
 
@@ -79,9 +80,9 @@ class Verifier:
                 self._disks.registry.add_path_hint(claim.device, claim.path)
         scans = await self._scan_for(claims)
         if adopted := _missing_if_adopted_elsewhere(claims, scans):
-            return FoundDevices("", (), adopted)
-        if why := await self._why_in_sync_member_forked(claims, scans):
-            return FoundDevices(why)
+            return FoundDevices(None, (), adopted)
+        if forked := await self._why_in_sync_member_forked(claims, scans):
+            return FoundDevices(forked)
         found: list[tuple[DeviceId, CommitVersion]] = []
         missing: list[tuple[DeviceId, str]] = []
         for claim in claims:
@@ -100,22 +101,33 @@ class Verifier:
                 missing.append((claim.device, f"{why}; {STABLE_PATH_ADVICE}" if named else why))
                 continue
             self._disks.registry.remember(claim.device, seen[0].path, seen[0].identity)
-            why = _path_mismatch(seen[0], claim) if named else ""
-            why = why or _plain_md_problem(seen[0], claim)
-            why = why or self._other_cluster_problem(seen[0], claim)
-            if seen[0].lost_header and not claim.nonce:
-                why = why or _overwritten_hint(seen[0], self._disks.arrays())
-            why = why or self._why_too_small_after_grow(seen[0], claim)
-            why = why or await self._clone_problem(seen[0], claim)
-            if why := why or await self._in_use_problem(seen[0], claim):
-                missing.append((claim.device, why))
+            if refusal := await self._why_not_use(seen[0], claim, named=named):
+                missing.append((claim.device, _text_with_cures(refusal)))
                 continue
             try:
                 found.append((claim.device, await self._commit_version_on_disk(seen[0], claim)))
             except IoTimeoutError as error:
                 missing.append((claim.device, str(error)))
         await self._disks.registry.save_paths()
-        return FoundDevices("", tuple(found), tuple(missing))
+        return FoundDevices(None, tuple(found), tuple(missing))
+
+    async def _why_not_use(
+        self, seen: DeviceScan, claim: DeviceClaim, *, named: bool
+    ) -> Refusal | None:
+        return (
+            (_path_mismatch(seen, claim) if named else None)
+            or _plain_md_problem(seen, claim)
+            or self._other_cluster_problem(seen, claim)
+            or self._lost_header_problem(seen, claim)
+            or self._why_too_small_after_grow(seen, claim)
+            or await self._clone_problem(seen, claim)
+            or await self._in_use_problem(seen, claim)
+        )
+
+    def _lost_header_problem(self, seen: DeviceScan, claim: DeviceClaim) -> Refusal | None:
+        if seen.lost_header and not claim.nonce:
+            return round_refusal(_overwritten_hint(seen, self._disks.arrays()))
+        return None
 
     async def _scan_for(self, claims: Sequence[DeviceClaim]) -> tuple[DeviceScan, ...]:
         """A nonce proves which disk is meant. So the members of other arrays, which may be
@@ -128,50 +140,50 @@ class Verifier:
                 return scans
         return await scan()
 
-    async def size_problem(self, array: ArrayId, size_sectors: int) -> str:
-        """Return an error if a member is too small for this component size on this host, or ''."""
+    async def size_problem(self, array: ArrayId, size_sectors: int) -> Refusal | None:
+        """Refuse a component size for which a member is too small on this host."""
         state = self._disks.state(array)
         paths = await self.paths_of(state)
         scans = await self._disks.look(paths.values())
         present = (m for m in state.writable if m.device in paths)
         found = (_size_problem(scans[paths[m.device]], m, size_sectors) for m in present)
-        return next(filter(None, found), "")
+        return next(filter(None, found), None)
 
-    async def _clone_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
+    async def _clone_problem(self, seen: DeviceScan, claim: DeviceClaim) -> Refusal | None:
         entry = self._disks.entries().get(seen.array or "")
         state = entry.state if entry else None
         if not isinstance(state, ArrayState):
-            return ""
+            return None
         if claim.nonce:
             is_clone = seen.device == claim.device and self._disks.registry.is_known_clone(seen)
-            return twins.re_add_refusal(state, claim.device, seen.path) if is_clone else ""
+            return twins.re_add_refusal(state, claim.device, seen.path) if is_clone else None
         if member := state.member(claim.device):
             try:
                 await self._membership.refuse_clone(state, member, seen)
             except MdclusterError as error:
-                return str(error)
-        return ""
+                return round_refusal(str(error))
+        return None
 
-    def _why_too_small_after_grow(self, seen: DeviceScan, claim: DeviceClaim) -> str:
+    def _why_too_small_after_grow(self, seen: DeviceScan, claim: DeviceClaim) -> Refusal | None:
         """Return an error if the array grew, but this host still sees the disk's old size."""
         for state in self._disks.arrays() if not claim.nonce else ():
             if member := state.member(claim.device):
                 return _size_problem(seen, member, state.used_sectors)
-        return ""
+        return None
 
     async def _why_in_sync_member_forked(
         self, claims: Sequence[DeviceClaim], scans: Sequence[DeviceScan]
-    ) -> str:
+    ) -> Refusal | None:
         """Return an error if an in-sync member holds a fork, so that no start omits its data."""
         opened = {claim.device for claim in claims if not claim.nonce}
         for seen in (one for one in scans if one.device in opened):
             entry = self._disks.entries().get(seen.array or "")
             in_sync = entry.state.in_sync if entry and isinstance(entry.state, ArrayState) else ()
             if any(m.device == seen.device for m in in_sync) and (
-                why := await self._disks.forks.why_not_use(seen)
+                why := await self._disks.forks.why_not_use(seen, Code.PREPARE_FAILED)
             ):
                 return why
-        return ""
+        return None
 
     async def _commit_version_on_disk(self, seen: DeviceScan, claim: DeviceClaim) -> CommitVersion:
         """Return the disk's commit version. For a re-add, also consult its commit rings."""
@@ -193,8 +205,8 @@ class Verifier:
         device = await self._disks.workers.run(seen.path, deadline_ms, read)
         return max(seen.version, CommitVersion(*device.newest_version))
 
-    async def _in_use_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
-        """Return an error if a new disk is in use on this host, for example mounted, or ''.
+    async def _in_use_problem(self, seen: DeviceScan, claim: DeviceClaim) -> Refusal | None:
+        """Return an error if a new disk is in use on this host, for example mounted, or None.
 
         The check skips former members, which md may still have attached here. It also skips hosts
         with several daemons, where another daemon may be the writer and have locked the disk.
@@ -205,35 +217,39 @@ class Verifier:
         if claim.nonce and (why := await self._why_not_attach(seen, claim)):
             return why
         if not claim.nonce or any(known) or not self._disks.is_only_daemon():
-            return ""
+            return None
         for one in self._claims.claimed_disks:
             if one.identity == seen.identity and not one.lock.released:
-                return "" if one.nonce.value == claim.nonce else f"{seen.path} is already claimed"
+                return (
+                    None
+                    if one.nonce.value == claim.nonce
+                    else round_refusal(f"{seen.path} is already claimed")
+                )
         try:
             call = partial(_raise_if_in_use, seen.path)
             await self._disks.workers.run(seen.path, self._disks.timing.probe_deadline_ms, call)
         except MdclusterError as error:
-            return str(error)
-        return ""
+            return round_refusal(str(error))
+        return None
 
-    async def _why_not_attach(self, seen: DeviceScan, claim: DeviceClaim) -> str:
-        """Return why md on this host could not apply the commit that adds the disk, or ''."""
+    async def _why_not_attach(self, seen: DeviceScan, claim: DeviceClaim) -> Refusal | None:
+        """Return why md on this host could not apply the commit that adds the disk, or None."""
         assert seen.nonce is not None
         if isinstance(refusal := self._disks.permit(seen, None, claim.device), Refusal):
             return refusal
         array = ArrayId(str(seen.nonce.array))
         state = next((one for one in self._disks.arrays() if one.uuid == array), None)
         if state is None or not self._disks.in_use_by(array):
-            return ""
+            return None
         if (folder := sysfs_dir(seen.path)) and read_attribute(folder, "ro") == "1":
-            return f"{seen.path} is read-only on this host"
+            return round_refusal(f"{seen.path} is read-only on this host")
         placed_like = state.member(claim.device) or state.removed_member(claim.device)
         placed_like = placed_like or min(state.members, key=lambda m: m.data_offset_sectors)
         if problem := _size_problem(seen, placed_like, state.size_sectors):
             return problem
-        return await self._disks.block_size_refusal(state, seen, force=True) or ""
+        return await self._disks.block_size_refusal(state, seen, force=True)
 
-    def _other_cluster_problem(self, seen: DeviceScan, claim: DeviceClaim) -> str:
+    def _other_cluster_problem(self, seen: DeviceScan, claim: DeviceClaim) -> Refusal | None:
         """Return an error if another cluster owns the disk, unless our nonce now claims it."""
         ours = self._disks.cluster_uuid()
         if (
@@ -242,8 +258,10 @@ class Verifier:
             or ours is None
             or str(seen.header.cluster_uuid) == ours
         ):
-            return ""
-        return f"{seen.path} belongs to cluster {seen.header.cluster_name}, not to this one"
+            return None
+        return round_refusal(
+            f"{seen.path} belongs to cluster {seen.header.cluster_name}, not to this one"
+        )
 
     def _why_missing(self, claim: DeviceClaim, scans: Sequence[DeviceScan]) -> str:
         hinted = next((one for one in scans if one.path == claim.path), None)
@@ -264,13 +282,15 @@ class Verifier:
         return f"none of {len(scans)} devices here shows {what}{where}"
 
 
-def why_unusable(seen: DeviceScan, state: ArrayState, member: Member) -> str:
-    """Return why a start would leave out this readable member, or ''."""
+def why_unusable(seen: DeviceScan, state: ArrayState, member: Member) -> Refusal | None:
+    """Return why a start would leave out this readable member, or None."""
     if seen.other_cluster:
-        return str(adopted_elsewhere_message(seen.path, seen.other_cluster))
+        return adopted_elsewhere_message(seen.path, seen.other_cluster)
     if seen.lost_header:
-        return f"the cluster's metadata on {seen.path} was overwritten"
-    return seen.plain_md_problem or _size_problem(seen, member, state.used_sectors)
+        return round_refusal(f"the cluster's metadata on {seen.path} was overwritten")
+    if seen.plain_md_problem:
+        return round_refusal(seen.plain_md_problem)
+    return _size_problem(seen, member, state.used_sectors)
 
 
 def _missing_if_adopted_elsewhere(
@@ -300,15 +320,19 @@ def _overwritten_hint(seen: DeviceScan, arrays: Sequence[ArrayState]) -> str:
     )
 
 
+def _text_with_cures(refusal: Refusal) -> str:
+    return Hint(refusal.given_cause, "; ", refusal.hint) if refusal.hint else refusal.given_cause
+
+
 def _raise_if_in_use(path: str) -> None:
     lock_exclusive(path).release()
 
 
-def _size_problem(seen: DeviceScan, member: Member, size_sectors: int) -> str:
+def _size_problem(seen: DeviceScan, member: Member, size_sectors: int) -> Refusal | None:
     needed_kib = (member.data_offset_sectors + size_sectors) // 2
     if seen.size_bytes // 1024 >= needed_kib:
-        return ""
-    return (
+        return None
+    return round_refusal(
         f"{seen.path} has {seen.size_bytes // 1024}K on this host, and {needed_kib}K are needed; "
         "rescan the disk (rescan-scsi-bus.sh -s, multipathd resize map)"
     )
@@ -321,24 +345,26 @@ def _matches_claim(seen: DeviceScan, claim: DeviceClaim) -> bool:
     return nonce is not None and (str(nonce.device), nonce.value) == (claim.device, claim.nonce)
 
 
-def _plain_md_problem(seen: DeviceScan, claim: DeviceClaim) -> str:
-    return "" if claim.nonce else seen.plain_md_problem
+def _plain_md_problem(seen: DeviceScan, claim: DeviceClaim) -> Refusal | None:
+    if claim.nonce or seen.plain_md_problem is None:
+        return None
+    return round_refusal(seen.plain_md_problem)
 
 
-def _path_mismatch(seen: DeviceScan, claim: DeviceClaim) -> str:
+def _path_mismatch(seen: DeviceScan, claim: DeviceClaim) -> Refusal | None:
     try:
         right = not claim.path or identity_of(claim.path) == seen.identity
     except errors.MembersError as error:
-        return str(error)
+        return round_refusal(str(error))
     if right:
-        return ""
-    return (
+        return None
+    return round_refusal(
         f"{claim.path} is a different disk on the writer, known as {seen.path} on this node; "
         f"{STABLE_PATH_ADVICE}"
     )
 
 
-def _duplicate_problem(claim: DeviceClaim, seen: Sequence[DeviceScan], what: str) -> str:
+def _duplicate_problem(claim: DeviceClaim, seen: Sequence[DeviceScan], what: str) -> Refusal:
     one, other = seen[0].path, seen[1].path
     advice = duplicate_device_advice(one, other)
-    return f"{one} and {other} both show {what} of device {claim.device}: {advice}"
+    return round_refusal(f"{one} and {other} both show {what} of device {claim.device}: {advice}")

@@ -11,6 +11,7 @@ from mdcluster.core.model.ids import (
     CommitVersion,
     DeviceId,
 )
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies import verdicts
 from mdcluster.errors import MdclusterError
 from mdcluster.members import area, errors
@@ -132,13 +133,13 @@ class MemberWriter:
         seen = await self._disks.registry.scan_device(path, probe=False)
         return seen.nonce is not None and not (seen.device == device and seen.member_ids)
 
-    async def zero_slot(self, state: ArrayState, index: int) -> str:
-        """Zero a dead incarnation's bitmap slot on all non-faulty members. Return errors, or ''."""
+    async def zero_slot(self, state: ArrayState, index: int) -> Refusal | None:
+        """Zero a dead incarnation's bitmap slot on all non-faulty members."""
         locate = partial(self._membership.locate, state)
         return await self._zero_slot_on_all(state, index, self._disks.gate.check, locate)
 
-    async def clear_own_slot(self, state: ArrayState, index: int) -> str:
-        """Zero our new bitmap slot before the array is assembled. Return the errors, or ''.
+    async def clear_own_slot(self, state: ArrayState, index: int) -> Refusal | None:
+        """Zero our new bitmap slot before the array is assembled. Return the errors, or None.
 
         Only this node writes the slot, so no write gate applies. Never call this once the
         incarnation has run the array, because a resync after its crash depends on the bits.
@@ -150,11 +151,11 @@ class MemberWriter:
 
     async def _zero_slot_on_all(
         self, state: ArrayState, index: int, check: Callable[[], None], locate: _Locate
-    ) -> str:
+    ) -> Refusal | None:
         answers = await asyncio.gather(
             *(self._zero_slot_on_member(state, m, index, check, locate) for m in state.writable)
         )
-        return "; ".join(why for why in answers if why)
+        return errors.joined(answers)
 
     async def _zero_slot_on_member(
         self,
@@ -163,17 +164,17 @@ class MemberWriter:
         index: int,
         check: Callable[[], None],
         locate: _Locate,
-    ) -> str:
+    ) -> Refusal | None:
         try:
             path = await locate(member)
         except MdclusterError as error:
-            return str(error)
+            return error.refusal
         call = partial(zero_slot, path, state, member, index, check)
         checked = partial(self._disks.write_if_owned, path, call)
         return await self._disks.try_metadata_write(path, checked)
 
-    async def probe(self, state: ArrayState, device: DeviceId) -> str:
-        """Test that this node can write and read the member. Return the error, or ''."""
+    async def probe(self, state: ArrayState, device: DeviceId) -> Refusal | None:
+        """Test that this node can write and read the member. Return the error, or None."""
         try:
             if member := state.member(device):
                 path = await self._membership.locate(state, member)
@@ -190,4 +191,4 @@ class MemberWriter:
             )
             return await self._disks.workers.run(path, self._disks.timing.probe_deadline_ms, call)
         except MdclusterError as error:
-            return str(error)
+            return error.refusal

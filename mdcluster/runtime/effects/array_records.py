@@ -25,11 +25,13 @@ from mdcluster.core.backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies.reads import Demotions, passed_over
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.errors import MdclusterError
 from mdcluster.md.driver import Driver
+from mdcluster.members.errors import round_refusal
 from mdcluster.runtime.effects.work_queues import Work
 from mdcluster.runtime.interfaces import Applier
 
@@ -223,29 +225,29 @@ class ArrayRecords:
         self._prepared_stops[op] = array
         return True
 
-    async def prepare_stop(self, op: int, array: ArrayId) -> str:
-        """Stop the array until round `op` ends. Return an error message, or ''."""
+    async def prepare_stop(self, op: int, array: ArrayId) -> Refusal | None:
+        """Stop the array until round `op` ends. Return why that has failed, or None."""
         one = self._records.setdefault(array, _ArrayRecord())
         if self.is_running(array):
             try:
                 one.clean = await self._driver.stop(array)
             except EXPECTED_ERRORS as error:
-                return error_text(error)
+                return round_refusal(error_text(error))
         if not one.clean:
-            return UNCLEAN_STOP_MESSAGE
+            return round_refusal(UNCLEAN_STOP_MESSAGE)
         one.stop_rounds.add(op)
-        return ""
+        return None
 
-    async def prepare_read_only(self, op: int, array: ArrayId) -> str:
-        """Make the array read-only until round `op` ends. Return an error message, or ''."""
+    async def prepare_read_only(self, op: int, array: ArrayId) -> Refusal | None:
+        """Make the array read-only until round `op` ends. Return why that has failed, or None."""
         one = self._records.setdefault(array, _ArrayRecord())
         if self.is_running(array):
             try:
                 await self._driver.set_read_only(array, True)
             except EXPECTED_ERRORS as error:
-                return error_text(error)
+                return round_refusal(error_text(error))
         one.read_only_rounds.add(op)
-        return ""
+        return None
 
     def abandon_stop(self, op: int) -> None:
         """Undo the stop or read-only switch of round `op`, unless another round still needs it."""

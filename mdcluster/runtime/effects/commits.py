@@ -102,7 +102,7 @@ class CommitEffects:
         if not (isinstance(state, ArrayState) and self._applier.wants(state)):
             return
         if refusal := await self._copy_checks.first_start_refusal(state):
-            raise WrongDeviceError(refusal)
+            raise WrongDeviceError(str(refusal))
         if targets := await self._copy_checks.find_unclaimed_targets(state):
             self._ownership.report_unopened(state.uuid, targets)
             raise WrongDeviceError("; ".join(one.text for one in targets.values()))
@@ -141,11 +141,11 @@ class CommitEffects:
             what = (
                 why_writes_stay_blocked(self._driver.status(array))
                 if self._run.is_running(array)
-                else ""
+                else None
             )
         except EXPECTED_ERRORS as error:
             what = error_text(error)
-        self._run.feed(events.MemberStatesSampled(array, not what, what))
+        self._run.feed(events.MemberStatesSampled(array, what is None, what or ""))
 
     async def _activate(self, effect: effects.ResumeWrites) -> None:
         activate = partial(self._run.arrays.activate, effect.array)
@@ -165,8 +165,8 @@ class CommitEffects:
                 )
 
 
-def why_writes_stay_blocked(status: md.ArrayStatus) -> str:
-    """Return why the array's writes must stay blocked, or ''. This ignores md's write-pending
+def why_writes_stay_blocked(status: md.ArrayStatus) -> str | None:
+    """Return why the array's writes must stay blocked, or None. This ignores md's write-pending
     state, which ends on activation, and I/O on members whose failure is committed."""
     for member in status.members:
         if member.blocked or (member.unacknowledged_errors and not member.faulty):
@@ -175,4 +175,4 @@ def why_writes_stay_blocked(status: md.ArrayStatus) -> str:
         return "an I/O request is being retried"
     if status.writes_in_flight:
         return f"writes in flight on remaining members: {status.writes_in_flight}"
-    return ""
+    return None

@@ -9,13 +9,13 @@ from functools import partial
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
-from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies import survivors, views
 from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.md.driver import Driver
 from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.disks.member_disks import MemberDisks
-from mdcluster.members.foreign_writes import ExpectedMetadata, find_foreign_write, judge_metadata
+from mdcluster.members.foreign_writes import ExpectedMetadata, judge_metadata
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.superblock import BLOCK, ROLE_MAX, SECTOR
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS
@@ -49,14 +49,14 @@ class CopyChecks:
         results = await asyncio.gather(*(check(m, paths[m.device]) for m in new))
         return next(filter(None, results), None)
 
-    async def first_start_refusal(self, state: ArrayState) -> str:
+    async def first_start_refusal(self, state: ArrayState) -> Refusal | None:
         """Return an error if no commit has reached all members yet, and one has lost its nonce."""
         is_new = self.disks.version_on_members(state.uuid) == ZERO_VERSION
         if not is_new or state.uuid in self.driver.arrays():
-            return ""
+            return None
         unclaimed = await self._find_unclaimed(state, state.writable)
         paths = {device: path for device, (path, _) in unclaimed.items()}
-        return views.unclaimed_refusal(state, paths) if paths else ""
+        return Refusal(Code.FAILED, views.unclaimed_refusal(state, paths)) if paths else None
 
     async def find_unclaimed_targets(self, state: ArrayState) -> dict[DeviceId, ForeignWrite]:
         """Return the new recovery targets whose disks have since been put to another use."""
@@ -97,7 +97,7 @@ class CopyChecks:
                 return survivors.target_refusal(copies, path or device, since_ms=0)
         return None
 
-    async def restart_advice(self, array: ArrayId) -> str | None:
+    async def restart_advice(self, array: ArrayId) -> Refusal | None:
         """Return the driver's refusal if the last copy is not lost, but back as a new device."""
         await self.disks.registry.scan()
         if self.disks.registry.reappeared_members.isdisjoint(self.driver.in_use_by(array)):
@@ -140,7 +140,9 @@ def _find_other_use(path: str, state: ArrayState, member: Member) -> ForeignWrit
 def _read_source(
     path: str, state: ArrayState, member: Member, expected: ExpectedMetadata | None
 ) -> DiskFinding:
-    if expected and find_foreign_write(path, expected._replace(identity=None)):
+    if expected and isinstance(
+        judge_metadata(path, expected._replace(identity=None)), ForeignWrite
+    ):
         return DiskFinding.OVERWRITTEN
     stride_bytes = state.size_sectors * SECTOR // SAMPLES // BLOCK * BLOCK
     with DeviceReader(path) as reader:

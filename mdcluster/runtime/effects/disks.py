@@ -6,6 +6,7 @@ from functools import partial
 from mdcluster.core import effects, events
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies import verdicts
 from mdcluster.md.driver import Driver
 from mdcluster.members.disks.member_disks import MemberDisks
@@ -13,7 +14,7 @@ from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS, error_text
 from mdcluster.runtime.effects.copy_checks import CopyChecks
 from mdcluster.runtime.effects.ownership import OwnershipGuard
 from mdcluster.runtime.effects.reservations import MemberReservations
-from mdcluster.runtime.effects.runner import Handlers, Runner, log
+from mdcluster.runtime.effects.runner import Handlers, Runner, log, problem_text
 
 
 @dataclass
@@ -88,11 +89,11 @@ class DiskEffects:
         if changes and self._run.is_running(array):
             why = await self._driver.why_not_change(array, reshape=reshape)
             if why:
-                return events.Prepared(effect.op, why, (), ())
+                return events.Prepared(effect.op, str(why), (), ())
         if effect.size_sectors and (
             why := await self._disks.size_problem(array, effect.size_sectors)
         ):
-            return events.Prepared(effect.op, why, (), ())
+            return events.Prepared(effect.op, str(why), (), ())
         result = await self._disks.prepare(effect.claims, named=effect.paths_are_local)
         targets = {claim.device: claim.path for claim in effect.claims if claim.nonce}
         if (
@@ -104,11 +105,11 @@ class DiskEffects:
         if self._reservations and not result.problem:
             found = [claim for claim in effect.claims if claim.device in dict(result.found)]
             if why := await self._reservations.register(found, running=self._run.is_running(array)):
-                return events.Prepared(effect.op, why, (), ())
-        return events.Prepared(effect.op, result.problem, result.found, result.missing)
+                return events.Prepared(effect.op, str(why), (), ())
+        return events.Prepared(effect.op, result.problem or "", result.found, result.missing)
 
-    async def _why_in_use(self, array: ArrayId) -> str:
-        return await self._driver.why_in_use(array) if self._run.is_running(array) else ""
+    async def _why_in_use(self, array: ArrayId) -> Refusal | None:
+        return await self._driver.why_in_use(array) if self._run.is_running(array) else None
 
     async def _prepare_stop(self, effect: effects.PrepareDevices) -> None:
         prepare = (
@@ -117,7 +118,7 @@ class DiskEffects:
         problem = await prepare(effect.op, effect.array)
         if self._run.arrays.stopped_uncleanly(effect.array):
             self._run.feed(events.StoppedUncleanly(effect.array))
-        self._run.feed(events.Prepared(effect.op, problem, (), ()))
+        self._run.feed(events.Prepared(effect.op, problem_text(problem), (), ()))
 
     async def _write_superblocks(
         self, effect: effects.WriteSuperblocks
@@ -141,7 +142,7 @@ class DiskEffects:
             await self._reservations.clear(self._reservations.paths_of(done))
         return events.SuperblocksWritten(ArrayId(entry.key), entry.version, written, failed)
 
-    async def _erase_superblock(self, effect: effects.EraseSuperblock) -> str:
+    async def _erase_superblock(self, effect: effects.EraseSuperblock) -> Refusal | None:
         paths = self._reservations.paths_of([effect.device]) if self._reservations else []
         why = await self._disks.erase(effect.array, effect.device, effect.path, effect.force)
         if self._reservations and not why:
@@ -153,10 +154,12 @@ class DiskEffects:
         if targets and (refusal := await self._copy_checks.target_refusal(effect.array, targets)):
             why = await self._copy_checks.restart_advice(effect.array) or refusal
             return events.NoncesWritten(effect.op, why, ())
-        problem, nonces = await self._disks.write_nonces(
+        nonces = await self._disks.write_nonces(
             effect.op, effect.array, effect.members, effect.force, effect.adopt
         )
-        return events.NoncesWritten(effect.op, problem, nonces)
+        if isinstance(nonces, Refusal):
+            return events.NoncesWritten(effect.op, nonces, ())
+        return events.NoncesWritten(effect.op, "", nonces)
 
     async def _drop_nonces(self, effect: effects.DropNonces) -> None:
         """Remove the nonces. A failure is only logged, since a leftover nonce is harmless."""

@@ -146,8 +146,10 @@ class HeaderPoller:
         """Check now whether another cluster has adopted a member, and call `on_adopted` if so."""
         await self._check_open_members(array)
 
-    async def find_foreign_write(self, array: ArrayId, sources: Collection[DeviceId] = ()) -> str:
-        """Return a description of any write by another program to a member's headers, or ''.
+    async def find_foreign_write(
+        self, array: ArrayId, sources: Collection[DeviceId] = ()
+    ) -> str | None:
+        """Return a description of any write by another program to a member's headers, or None.
 
         Each member in `sources` must be found intact. An overwritten disk may be too slow to
         answer, or may have been failed since the caller read its data.
@@ -159,7 +161,8 @@ class HeaderPoller:
             if (seen := results.evidence.get(device)) is None
             or seen.finding is not DiskFinding.INTACT
         )
-        return next((one.text for one in results.overwritten.values()), "") or next(unproven, "")
+        overwritten = (one.text for one in results.overwritten.values())
+        return next(overwritten, None) or next(unproven, None)
 
     async def _check_open_members(self, array: ArrayId) -> _PollResults:
         results = _PollResults({}, {}, {})

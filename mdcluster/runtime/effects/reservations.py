@@ -11,10 +11,12 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import DeviceId, NodeId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.reservations.registrations import Registrations
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.members.errors import round_refusal
 from mdcluster.runtime.poll_budget import PollBudget
 
 log = logging.getLogger(__name__)
@@ -74,8 +76,8 @@ class MemberReservations:
                 self._registrations.unlist(scan.path)
         return self._registrations.is_listed(scan.path)
 
-    async def register(self, claims: Sequence[DeviceClaim], *, running: bool) -> str:
-        """Register this host's reservation key on each device. Return an error message, or ''."""
+    async def register(self, claims: Sequence[DeviceClaim], *, running: bool) -> Refusal | None:
+        """Register this host's reservation key on each device. Return why not, or None."""
         try:
             for claim in claims:
                 if self._cluster and (found := self._registry.path_of(claim.device)):
@@ -84,8 +86,8 @@ class MemberReservations:
                     verify = bool(claim.nonce) or not running
                     await self._registrations.register(path, verify=verify)
         except MdclusterError as error:
-            return str(error)
-        return ""
+            return round_refusal(str(error))
+        return None
 
     async def keep_reserved(
         self,

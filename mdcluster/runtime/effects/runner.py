@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from mdcluster.core import effects, events
 from mdcluster.core.backoff import doubled
 from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.md.driver import Driver
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS, ArrayRecords, error_text
 from mdcluster.runtime.effects.priorities import Cause, Priorities
@@ -95,14 +96,14 @@ class Runner(WorkQueues):
     def queue_with_error_reply(
         self,
         key: Hashable,
-        call: Callable[[EffectT], Awaitable[str]],
+        call: Callable[[EffectT], Awaitable[Refusal | None]],
         effect: EffectT,
         answer: Callable[[str], events.Event],
     ) -> None:
         """Queue `call`, and feed the core `answer(text)`, where `text` is its error or ''."""
 
         async def work(effect: EffectT) -> events.Event:
-            return answer(await call(effect))
+            return answer(problem_text(await call(effect)))
 
         self.queue_with_result(key, work, effect, answer)
 
@@ -137,6 +138,11 @@ class Runner(WorkQueues):
             if not self.is_running(array):
                 return
             pause_s = doubled(pause_s, RETRY_MAX_S)
+
+
+def problem_text(refusal: Refusal | None) -> str:
+    """Return the `problem` of a completion event."""
+    return "" if refusal is None else str(refusal)
 
 
 @contextmanager

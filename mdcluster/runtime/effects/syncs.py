@@ -101,7 +101,7 @@ class SyncEffects:
     async def _sync_up_to_limit(self, effect: effects.LimitSync, stops: int) -> None:
         array, serial = effect.array, effect.serial
         overwritten = (
-            await self._header_poller.find_foreign_write(array) if self._header_poller else ""
+            await self._header_poller.find_foreign_write(array) if self._header_poller else None
         )
         if self._stop_counts.get(array, 0) != stops:
             return  # A later `StopSync` has cancelled this `LimitSync`.

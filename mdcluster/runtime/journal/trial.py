@@ -25,8 +25,8 @@ _ROOM_MIN_BYTES: Final = 64 * 1024
 _STAT_BLOCK_BYTES: Final = 512
 
 
-def try_journal(path: Path) -> str:
-    """Return why the journal could not be written, or ''. This call blocks."""
+def try_journal(path: Path) -> str | None:
+    """Return why the journal could not be written, or None. This call blocks."""
     try:
         with open_fd(path, os.O_RDWR | os.O_NOFOLLOW) as fd:
             os.pwrite(fd, os.pread(fd, 1, 0), 0)
@@ -42,4 +42,4 @@ def try_journal(path: Path) -> str:
         has_reserve = status.st_blocks * _STAT_BLOCK_BYTES - status.st_size >= _ROOM_MIN_BYTES
         if not (error.errno in (errno.ENOSPC, errno.EDQUOT) and has_reserve):
             return f"no file can be written in {path.parent}: {error.strerror}"
-    return ""
+    return None

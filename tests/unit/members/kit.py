@@ -21,6 +21,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.timing import Timing
 from mdcluster.host.blockdev import DiskIdentity
@@ -153,8 +154,8 @@ class Host:
 
     async def create(self, change: CreateArray) -> ArrayState:
         """Write the nonces, commit the new array at version (1, 2), and write its superblocks."""
-        problem, nonces = await self.members.write_nonces(1, ARRAY, change.members, False)
-        assert problem == "" and len(nonces) == len(change.members)
+        nonces = await self.members.write_nonces(1, ARRAY, change.members, False)
+        assert not isinstance(nonces, Refusal) and len(nonces) == len(change.members)
         state = state_after(None, change, runners=INCARNATIONS)
         self.set_entry(entry(state))
         written, failed = await self.members.write_superblocks(entry(state))

@@ -21,6 +21,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cluster import ClusterState, Entry, Voter
 from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, NodeId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.members.adoption import plan_adoption, read_plain_member
 from mdcluster.members.discovery.device_scan import ExclusiveLock
 from mdcluster.members.errors import MembersError
@@ -78,14 +79,12 @@ def entry(state: ArrayState, seq: int = 2, term: int = 1) -> Entry:
 
 async def commit_adoption(host: Host, change: AdoptArray, *, force: bool = False) -> Entry:
     """Write and verify the nonces, and commit at version (1, 2), but write no superblocks yet."""
-    problem, nonces = await host.members.write_nonces(
-        OP, change.array, change.members, force, change
-    )
-    assert problem == ""
+    nonces = await host.members.write_nonces(OP, change.array, change.members, force, change)
+    assert not isinstance(nonces, Refusal)
     proved = await host.members.prepare(
         [DeviceClaim(m.device, m.path, n) for m, (_, n) in zip(change.members, nonces, strict=True)]
     )
-    assert proved.problem == "" and proved.missing == ()
+    assert proved.problem is None and proved.missing == ()
     made = entry(state_after(None, change, runners=INCARNATIONS))
     host.set_entry(made)
     return made
@@ -319,7 +318,7 @@ async def test_an_abandoned_adoption_changes_nothing(array: PlainArray, tmp_path
     host, before = Host(tmp_path), file_contents(array.paths)
     await commit_adoption(host, adopt(array.paths))
     assert file_contents(array.paths) != before
-    assert await host.members.drop_nonces(OP) == ""
+    assert await host.members.drop_nonces(OP) is None
     assert file_contents(array.paths) == before
 
 
@@ -337,7 +336,7 @@ async def test_members_that_changed_meanwhile(array: PlainArray, tmp_path: Path)
     host, change = Host(tmp_path), adopt(array.paths)
     for role in (0, 1):
         array.rewrite_superblock(role, lambda one: replace(one, events=plain_images.EVENTS + 4))
-    problem, _ = await host.members.write_nonces(OP, change.array, change.members, False, change)
+    problem = str(await host.members.write_nonces(OP, change.array, change.members, False, change))
     assert "have changed since" in problem
     assert not any(Path(array.paths[0]).read_bytes()[NONCE_OFFSET_BYTES:][:4096])
 
@@ -394,11 +393,11 @@ async def test_a_half_that_mdadm_has_written_to_since_is_left_alone(
     faulty = state_after(state, FailMember(state.uuid, device, "left alone"))
     second.set_entry(replace(again, state=faulty))
     back = NewMember(device, array.paths[1], 10240, state.members[1].data_size_sectors)
-    problem, _ = await second.members.write_nonces(OP, state.uuid, [back], False)
+    problem = str(await second.members.write_nonces(OP, state.uuid, [back], False))
     assert "mdadm has written to it" in problem
     second.set_entry(replace(again, state=state_after(faulty, RemoveMember(state.uuid, device))))
     new = replace(back, device=kit.device(9))
-    problem, _ = await second.members.write_nonces(OP, state.uuid, [new], False)
+    problem = str(await second.members.write_nonces(OP, state.uuid, [new], False))
     assert "appears to be part of a raid array" in problem and "--force" in problem
     assert file_contents(array.paths)[1] == before
 
@@ -476,7 +475,7 @@ async def test_an_area_with_fewer_rings_than_voters(tmp_path: Path) -> None:
     assert state.slot_count == 8
     late = Path(array.paths[0]).read_bytes()[sb.SUPER_OFFSET_BYTES :][: sb.BLOCK]
     await host.members.write_superblocks(entry(state, 4))
-    assert await host.members.probe(state, state.members[0].device) == ""
+    assert await host.members.probe(state, state.members[0].device) is None
     await first.members.registry.scan()
     for path, at, data in ((array.paths[0], 0, late), (array.paths[1], 300, b"\x5a" * 64)):
         with open(path, "r+b") as file:
@@ -582,7 +581,7 @@ async def test_a_release_that_lands_after_the_next_adoption_is_undone(array, tmp
     found = await second.members.prepare(
         [DeviceClaim(m.device, "", b"") for m in made.state.members]
     )
-    assert (found.problem, found.missing) == ("", ())
+    assert (found.problem, found.missing) == (None, ())
     version = CommitVersion(3, 2)
     newer = replace(made, version=version) if then == "commit" else release_entry(made, version)
     written, failed = await second.members.write_superblocks(newer, made.version)
@@ -631,7 +630,7 @@ async def test_an_array_of_a_lost_cluster_is_adopted_by_force(
     change_cluster_state(heir, uuid=str(UUID(int=0xC2)), name="heir")
     change = adopt(array.paths, force=True)
     assert change.state.resync_sectors == 0
-    problem, _ = await heir.members.write_nonces(OP, change.array, change.members, False, change)
+    problem = str(await heir.members.write_nonces(OP, change.array, change.members, False, change))
     assert "belongs to cluster lab" in problem
     made = replace(await commit_adoption(heir, change, force=True), version=CommitVersion(2, 2))
     written, failed = await heir.members.write_superblocks(made)

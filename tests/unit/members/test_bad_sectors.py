@@ -64,7 +64,7 @@ async def test_a_bitmap_slot_is_zeroed_all_the_same(
         file.seek(at)
         file.write(b"\x07")
     bad_sectors(paths[0], monkeypatch)(at)
-    assert await host.members.zero_slot(state, 1) == ""
+    assert await host.members.zero_slot(state, 1) is None
     assert Path(paths[0]).read_bytes()[at : at + 4096] == bytes(4096)
 
 

@@ -12,7 +12,7 @@ from mdcluster.control import verbs
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.changes import DeviceClaim, FailMember, SetPaused, SplitMember, StopArray
 from mdcluster.core.model.ids import CommitVersion
-from mdcluster.core.model.reasons import Code
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies import importing
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.copies.twins import Answer, Clone, Original, Sighting, Undecided, identify
@@ -74,8 +74,8 @@ async def test_a_clone_is_reported_and_erased_but_never_taken_for_the_member(tmp
         await build(host, Verb.ATTACH, "data", clone)
     assert await build(host, Verb.ATTACH, "data", clone, force=True)
     (erase,) = await build(host, Verb.ERASE, clone)
-    assert "is a member" in await host.members.erase(ARRAY, erase.device, a, True)
-    assert await host.members.erase(ARRAY, erase.device, clone, False) == ""
+    assert "is a member" in str(await host.members.erase(ARRAY, erase.device, a, True))
+    assert await host.members.erase(ARRAY, erase.device, clone, False) is None
     assert scan_device(clone).member_ids is None
     # A second path to the member passes for a clone until it is written.
     with pytest.raises(MembersError, match="another path"):
@@ -98,7 +98,9 @@ async def test_an_import_outlives_its_writers_and_keeps_the_unreadable_ranges(tm
     await host.members.write_superblocks(commit)
     for number in (1, 2):  # One writer dies before the commit, and the next one after it.
         (create,) = await build(host, Verb.ADOPT, clones, "copy", clone=True)
-        assert not (await host.members.write_nonces(2, create.array, create.members, True))[0]
+        assert not isinstance(
+            await host.members.write_nonces(2, create.array, create.members, True), Refusal
+        )
         host = Host(tmp_path, number)
         host.set_entry(commit)
     host.set_entry(made := kit.entry(kit.state_after(None, create)))
@@ -238,7 +240,7 @@ def test_a_paused_array_is_resumed_before_a_re_add():
 async def test_each_node_refuses_a_disk_that_its_md_cannot_attach(tmp_path, monkeypatch):
     host, *_ = await mirror(tmp_path)
     host.runs_array, new = True, kit.new_member(kit.image(tmp_path, "c"), 2, -1)
-    _, ((device, nonce),) = await host.members.write_nonces(2, ARRAY, (new,), True)
+    ((device, nonce),) = await host.members.write_nonces(2, ARRAY, (new,), True)
     sizes = property(lambda reader: 8192 if reader.path == new.path else 512)
     monkeypatch.setattr("mdcluster.metadata.device.DeviceReader.block_bytes", sizes)
     found = await host.members.prepare([DeviceClaim(device, new.path, nonce)])

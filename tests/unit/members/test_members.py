@@ -28,6 +28,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.copies.verdicts import Overwritten, StillClaimed
 from mdcluster.members import area
@@ -181,8 +182,8 @@ async def test_an_old_copy_of_a_member_that_recovers_is_not_written(
     await host.members.write_superblocks(entry(without, 4))
     added = AddMember(ARRAY, kit.new_member(pair[1], 2, -1))
     recovering = state_after(without, added)
-    _, nonces = await host.members.write_nonces(2, ARRAY, (added.member,), False)
-    assert nonces
+    nonces = await host.members.write_nonces(2, ARRAY, (added.member,), False)
+    assert len(nonces) == 1
     await host.members.write_superblocks(entry(recovering, 6), CommitVersion(1, 4))
     old = Path(pair[1]).read_bytes()
     begun = state_after(recovering, BeginSync(ARRAY, SyncKind.RECOVER))
@@ -293,8 +294,8 @@ async def test_a_device_given_away_is_not_taken_back(
     patch(pair[0], SUPER_OFFSET_BYTES, encode(theirs))
     patch(pair[1], SUPER_OFFSET_BYTES, bytes(BLOCK))  # mkfs may zero the superblock like this.
     before = [block(path, 0, kit.SIZE_BYTES) for path in pair]
-    assert "overwritten" in await host.members.probe(state, kit.device(0))
-    assert "exchanged" in await host.members.clear_own_slot(state, 0)
+    assert "overwritten" in str(await host.members.probe(state, kit.device(0)))
+    assert "exchanged" in str(await host.members.clear_own_slot(state, 0))
     host.gate.open(2, 1000)
     written, failed = await host.members.write_superblocks(entry(state, 2, term=2))
     assert written == () and [type(why) for _, why in failed] == [Overwritten] * 2
@@ -435,8 +436,8 @@ async def test_nonces_are_put_back_byte_for_byte(host: Host, pair: tuple[str, st
     patch(pair[0], NONCE_OFFSET_BYTES, b"old content" * 300)
     before = [block(path, 0, kit.SIZE_BYTES) for path in pair]
     change = kit.create_request(*pair)
-    problem, nonces = await host.members.write_nonces(9, ARRAY, change.members, False)
-    assert problem == "" and len({value for _, value in nonces}) == 2
+    nonces = await host.members.write_nonces(9, ARRAY, change.members, False)
+    assert not isinstance(nonces, Refusal) and len({value for _, value in nonces}) == 2
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] != before
     await host.members.drop_nonces(9)
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
@@ -447,7 +448,7 @@ async def test_a_disk_that_another_host_uses_is_not_taken(
 ) -> None:
     """The disk may be mounted on only one host, and `--force` does not override that."""
     change = kit.create_request(*pair)
-    _, nonces = await host.members.write_nonces(9, ARRAY, change.members, True)
+    nonces = await host.members.write_nonces(9, ARRAY, change.members, True)
     claims = [DeviceClaim(device, "", value) for device, value in nonces]
 
     def busy(path: str) -> ExclusiveLock:
@@ -465,10 +466,10 @@ async def test_a_former_writers_claim_does_not_block_a_new_one(
 ) -> None:
     """The next writer has claimed the disks anew, so this node's old claim must not block that."""
     change = kit.create_request(*pair)
-    assert (await host.members.write_nonces(9, ARRAY, change.members, False))[0] == ""
+    assert not isinstance(await host.members.write_nonces(9, ARRAY, change.members, False), Refusal)
     host.now_ms = 1000  # The writer's lease ends.
     assert await host.members.write_superblocks(entry(state_after(None, change))) == ((), ())
-    _, nonces = await Host(tmp_path, 1).members.write_nonces(9, ARRAY, change.members, False)
+    nonces = await Host(tmp_path, 1).members.write_nonces(9, ARRAY, change.members, False)
     claims = [DeviceClaim(device, "", value) for device, value in nonces]
     assert (await host.members.prepare(claims)).missing == ()
 
@@ -490,28 +491,28 @@ async def test_a_re_add_requires_the_same_disk(
     state = await host.create(kit.create_request(*pair))
     host.set_entry(entry(state_after(state, FailMember(ARRAY, kit.device(1), "told to")), seq=4))
     member = kit.new_member(pair[1], 1, 1)
-    assert (await host.members.write_nonces(3, ARRAY, [member], False))[0] == ""
+    assert not isinstance(await host.members.write_nonces(3, ARRAY, [member], False), Refusal)
     await host.members.drop_nonces(3)
     blank = image(tmp_path, "blank")
     other = kit.new_member(blank, 1, 1)
     for again in (other, kit.new_member(pair[0], 1, 1)):
-        problem, nonces = await host.members.write_nonces(4, ARRAY, [again], True)
+        nonces = await host.members.write_nonces(4, ARRAY, [again], True)
         claim = DeviceClaim(again.device, again.path, dict(nonces)[again.device])
         assert (await host.members.prepare([claim])).missing == ()
         ((_, why),) = (await host.members.prepare([claim], named=True)).missing
         assert f"{again.path} is a different disk on the writer, known as {pair[1]}" in why
         await host.members.drop_nonces(4)
     patch(pair[1], SUPER_OFFSET_BYTES, bytes(BLOCK))
-    problem, _ = await host.members.write_nonces(5, ARRAY, [member], True)
+    problem = str(await host.members.write_nonces(5, ARRAY, [member], True))
     assert "wiped or exchanged" in problem
 
 
 async def refusal(host: Host, *paths: str, force: bool = False) -> str:
-    problem, nonces = await host.members.write_nonces(
+    nonces = await host.members.write_nonces(
         3, ArrayId(str(UUID(int=9))), kit.create_request(*paths).members, force
     )
-    assert problem and nonces == ()
-    return problem
+    assert isinstance(nonces, Refusal)
+    return str(nonces)
 
 
 async def test_devices_that_cannot_be_taken(
@@ -537,12 +538,12 @@ async def test_two_changes_do_not_take_one_device(host: Host, pair: tuple[str, s
     change = kit.create_request(*pair)
     calls = (host.members.write_nonces(op, OTHER, change.members, False) for op in (1, 2))
     answers = await asyncio.gather(*calls)
-    assert sorted(bool(nonces) for _, nonces in answers) == [False, True]
+    assert sorted(isinstance(one, Refusal) for one in answers) == [False, True]
     assert "Device or resource busy" in await refusal(host, *pair)
     await host.members.drop_nonces(1)
     await host.members.drop_nonces(2)
 
-    assert (await host.members.write_nonces(1, ARRAY, change.members, False))[0] == ""
+    assert not isinstance(await host.members.write_nonces(1, ARRAY, change.members, False), Refusal)
     host.set_entry(entry(state_after(None, change, runners=kit.INCARNATIONS)))
     assert "is a member of array data" in await refusal(host, *pair, force=True)
 
@@ -550,7 +551,7 @@ async def test_two_changes_do_not_take_one_device(host: Host, pair: tuple[str, s
 async def interrupted_creation(host: Host, *paths: str) -> Entry:
     """Return the entry of a creation whose hosts all died before they wrote any superblock."""
     change = kit.create_request(*paths)
-    assert (await host.members.write_nonces(1, ARRAY, change.members, True))[0] == ""
+    assert not isinstance(await host.members.write_nonces(1, ARRAY, change.members, True), Refusal)
     return entry(state_after(None, change, runners=kit.INCARNATIONS))
 
 
@@ -650,8 +651,8 @@ async def test_devices_in_use_by_others_need_force(
     patch(pair[0], 1080, b"\x53\xef")
     assert "appears to contain an ext2fs file system" in await refusal(host, *pair)
     members = kit.create_request(*pair).members
-    problem, nonces = await host.members.write_nonces(4, ARRAY, members, True)
-    assert problem == "" and len(nonces) == 2
+    nonces = await host.members.write_nonces(4, ARRAY, members, True)
+    assert not isinstance(nonces, Refusal) and len(nonces) == 2
 
 
 async def test_a_disk_with_newer_data_needs_force(host: Host, pair: tuple[str, str]) -> None:
@@ -662,9 +663,14 @@ async def test_a_disk_with_newer_data_needs_force(host: Host, pair: tuple[str, s
     for number, why in ((0, "it may have newer data"), (1, "")):
         left = replace(state, members=(state.members[1 - number],))
         new = replace(kit.new_member(pair[number], number, -1), device=kit.device(7))
-        told = why_not_claim(ARRAY, (new,), (scan_device(pair[number]),), (left,), False)
-        assert why in told and bool(told) is bool(why)
-        assert why_not_claim(ARRAY, (new,), (scan_device(pair[number]),), (left,), True) == ""
+        told = why_not_claim(
+            ARRAY, (new,), (scan_device(pair[number]),), (left,), False, Code.INVALID
+        )
+        assert why in str(told) and bool(told) is bool(why)
+        assert (
+            why_not_claim(ARRAY, (new,), (scan_device(pair[number]),), (left,), True, Code.INVALID)
+            is None
+        )
 
 
 async def test_a_new_member_with_larger_blocks_needs_force(
@@ -675,11 +681,11 @@ async def test_a_new_member_with_larger_blocks_needs_force(
     new = kit.new_member(image(tmp_path, "c"), 2, -1)
     sizes = property(lambda reader: 4096 if reader.path == new.path else 512)
     monkeypatch.setattr("mdcluster.metadata.device.DeviceReader.block_bytes", sizes)
-    assert "a running array" in (await host.members.write_nonces(2, ARRAY, (new,), True))[0]
+    assert "a running array" in str(await host.members.write_nonces(2, ARRAY, (new,), True))
     host.set_entry(kit.entry(replace(state, running=())))
-    problem, _ = await host.members.write_nonces(2, ARRAY, (new,), False)
+    problem = str(await host.members.write_nonces(2, ARRAY, (new,), False))
     assert "has blocks of 4096 bytes, but the array has 512" in problem
-    assert (await host.members.write_nonces(2, ARRAY, (new,), True))[0] == ""
+    assert not isinstance(await host.members.write_nonces(2, ARRAY, (new,), True), Refusal)
 
 
 async def test_a_raid_member_needs_force_and_one_of_ours_is_refused_even_so(
@@ -706,8 +712,7 @@ async def test_a_new_member_of_a_running_array(
     state = await host.create(kit.create_request(*pair, clean=True))
     third = image(tmp_path, "c")
     new = kit.new_member(third, 2, -1)
-    problem, _ = await host.members.write_nonces(2, ARRAY, (new,), False)
-    assert problem == ""
+    assert not isinstance(await host.members.write_nonces(2, ARRAY, (new,), False), Refusal)
     state = state_after(state, AddMember(ARRAY, new))
     written, failed = await host.members.write_superblocks(entry(state, 4))
     assert (len(written), failed) == (3, ())
@@ -719,8 +724,8 @@ async def test_a_new_member_of_a_running_array(
 
 async def claims_of(host: Host, *paths: str) -> list[DeviceClaim]:
     members = kit.create_request(*paths).members
-    problem, nonces = await host.members.write_nonces(1, ARRAY, members, False)
-    assert problem == ""
+    nonces = await host.members.write_nonces(1, ARRAY, members, False)
+    assert not isinstance(nonces, Refusal)
     named = {member.device: member.path for member in members}
     return [DeviceClaim(device, named[device], value) for device, value in nonces]
 
@@ -731,7 +736,7 @@ async def test_other_nodes_find_devices_under_other_names(
     claims = await claims_of(host, *pair)
     os.rename(pair[0], tmp_path / "moved")
     proved = await Host(tmp_path, 1).members.prepare(claims)
-    assert proved.problem == "" and proved.missing == ()
+    assert proved.problem is None and proved.missing == ()
     assert proved.found == ((kit.device(0), ZERO_VERSION), (kit.device(1), ZERO_VERSION))
 
 
@@ -746,7 +751,7 @@ async def test_a_clone_and_a_wrong_path_are_found(
     assert "No such file" in proved.missing[0][1] or "nonce" in proved.missing[0][1]
     (tmp_path / "clone").write_bytes(Path(pair[0]).read_bytes())
     proved = await other.members.prepare(claims)
-    assert "clone" in proved.problem and pair[0] in proved.problem
+    assert "clone" in str(proved.problem) and pair[0] in str(proved.problem)
 
 
 async def test_known_devices_show_their_version(
@@ -762,7 +767,7 @@ async def test_known_devices_show_their_version(
     )
     (tmp_path / "clone").write_bytes(Path(pair[0]).read_bytes())
     proved = await other.members.prepare(claims)
-    assert "the UUID" in proved.problem and "clone" in proved.problem
+    assert "the UUID" in str(proved.problem) and "clone" in str(proved.problem)
 
 
 async def test_a_member_that_comes_back_shows_its_newest_commit(
@@ -779,7 +784,7 @@ async def test_a_member_that_comes_back_shows_its_newest_commit(
     host.set_entry(entry(failed, 6))
     patch(pair[1], SUPER_OFFSET_BYTES, old)
     back = kit.new_member(pair[1], 1, -1)
-    _, nonces = await host.members.write_nonces(2, ARRAY, (back,), False)
+    nonces = await host.members.write_nonces(2, ARRAY, (back,), False)
     claims = [DeviceClaim(device, pair[1], value) for device, value in nonces]
     proved = await host.members.prepare(claims)
     assert proved.found == ((kit.device(1), CommitVersion(1, 4)),)
@@ -818,13 +823,13 @@ async def test_slots_are_zeroed_one_at_a_time(host: Host, pair: tuple[str, str])
     for path in pair:
         for at in offsets:
             patch(path, at, b"\xff" * 64)
-    assert await host.members.zero_slot(state, 1) == ""
+    assert await host.members.zero_slot(state, 1) is None
     for path in pair:
         assert [any(block(path, at)) for at in offsets] == [True, False, True]
     host.gate.close()
-    assert "not the writer" in await host.members.zero_slot(state, 2)
+    assert "not the writer" in str(await host.members.zero_slot(state, 2))
     assert any(block(pair[0], offsets[2]))
-    assert await host.members.clear_own_slot(state, 2) == ""
+    assert await host.members.clear_own_slot(state, 2) is None
     assert not any(block(pair[0], offsets[2]))
 
 
@@ -852,12 +857,12 @@ async def test_a_probe_changes_no_byte(tmp_path: Path, host: Host, pair: tuple[s
     state = await host.create(kit.create_request(*pair))
     other = Host(tmp_path, 1)
     before = block(pair[0], 0, kit.SIZE_BYTES)
-    assert await host.members.probe(state, kit.device(0)) == ""
-    assert await other.members.probe(state, kit.device(0)) == ""
+    assert await host.members.probe(state, kit.device(0)) is None
+    assert await other.members.probe(state, kit.device(0)) is None
     assert block(pair[0], 0, kit.SIZE_BYTES) == before
     os.unlink(pair[1])
-    assert str(pair[1]) in await host.members.probe(state, kit.device(1))
-    assert "found on this node" in await host.members.probe(state, kit.device(7))
+    assert str(pair[1]) in str(await host.members.probe(state, kit.device(1)))
+    assert "found on this node" in str(await host.members.probe(state, kit.device(7)))
 
 
 async def test_a_hanging_device_delays_only_itself(

@@ -80,14 +80,14 @@ async def test_the_member_is_not_taken_for_the_clone_after_an_outage(pair):
     pair.restore_path()
     pair.is_connected = False
     for path in (member, clone):
-        assert "has said which disk" in await pair.erase(path)
-        problem, _ = await disks.write_nonces(2, ARRAY, [kit.new_member(path, 2, -1)], True)
+        assert "has said which disk" in str(await pair.erase(path))
+        problem = str(await disks.write_nonces(2, ARRAY, [kit.new_member(path, 2, -1)], True))
         assert "has said which disk" in problem
     pair.is_connected = True
-    assert "is a member" in await pair.erase(member)
+    assert "is a member" in str(await pair.erase(member))
     scans = await disks.look([member, clone])
     assert [seen.twin for seen in scans.values()] == [Original(), Clone(member)]
-    assert await pair.erase(clone) == ""
+    assert await pair.erase(clone) is None
     assert [scan_device(path).device for path in (member, clone)] == [DEVICE, None]
 
 
@@ -101,8 +101,8 @@ async def test_nothing_is_written_to_a_clone_and_the_member_is_found_again(pair,
     assert "is a clone" in dict(found.missing)[DEVICE]
     if restarts:
         pair.restart_writer()
-    assert "is a clone" in await pair.writer.members.zero_slot(pair.state, 5)
-    assert "is a clone" in await pair.writer.members.probe(pair.state, DEVICE)
+    assert "is a clone" in str(await pair.writer.members.zero_slot(pair.state, 5))
+    assert "is a clone" in str(await pair.writer.members.probe(pair.state, DEVICE))
     assert await pair.commit(pair.writer, pair.state) == {DEVICE: OnlyClone}
     pair.restore_path()
     await pair.writer.members.present()
@@ -127,7 +127,7 @@ async def test_the_owner_answers_until_its_disks_record_the_stop(pair):
 
 
 async def test_without_the_owner_commits_reach_all_disks_but_known_clones(pair):
-    assert "is a clone" in await pair.writer.members.probe(pair.state, DEVICE)
+    assert "is a clone" in str(await pair.writer.members.probe(pair.state, DEVICE))
     pair.is_connected = False
     assert await pair.commit(pair.writer, pair.state) == {DEVICE: OnlyClone}
 
@@ -135,7 +135,7 @@ async def test_without_the_owner_commits_reach_all_disks_but_known_clones(pair):
 async def test_another_disk_gets_no_commit_while_the_owner_may_yet_answer(pair):
     pair.restore_path()
     hidden = pair.clone.rename(pair.dev.parent / "unmapped")
-    assert await pair.writer.members.probe(pair.state, DEVICE) == ""
+    assert await pair.writer.members.probe(pair.state, DEVICE) is None
     hidden.replace(pair.member)
     pair.owner.members.registry.forget(DEVICE)
     assert await pair.commit(pair.writer, pair.state) == {DEVICE: Unreachable}
@@ -180,9 +180,7 @@ async def test_a_clone_from_before_the_failure_is_not_re_added(pair, is_older, i
     await disks.present()
     pair.owner.runs_array = False
     (pair.luns / "a").unlink()
-    _, ((_, nonce),) = await disks.write_nonces(
-        2, ARRAY, [kit.new_member(str(clone), 0, -1)], False
-    )
+    ((_, nonce),) = await disks.write_nonces(2, ARRAY, [kit.new_member(str(clone), 0, -1)], False)
     found = await disks.prepare([DeviceClaim(DEVICE, "", nonce)])
     assert ["is a clone" in why for _, why in found.missing] == [True] * is_older
 
@@ -220,7 +218,7 @@ async def test_an_owner_whose_storage_hangs_is_not_awaited_for_each_member(pair,
     pair.restart_writer()
     monkeypatch.setattr(membership, "boottime_ms", lambda: sum(waits_ms))
     probes = (pair.writer.members.probe(pair.state, kit.device(1)) for _ in range(10))
-    assert set(await asyncio.gather(*probes)) == {""}
+    assert set(await asyncio.gather(*probes)) == {None}
     assert len(waits_ms) == membership.TIMEOUTS_MAX
     waits_ms[:] = [3_600_000]
     await pair.writer.members.probe(pair.state, kit.device(1))

@@ -19,6 +19,6 @@ def test_it_is_used_only_without_its_source(tmp_path, capsys):
     array.commit(ReAddMember(ARRAY, device(1), target))
     assert [m.device for m in adopt(source, target).state.in_sync] == [device(0)]
     assert [m.device for m in adopt(target).state.in_sync] == [device(1)]
-    assert source in check_for_newer_member(adopt(target), map(scan_device, array.paths))
+    assert source in str(check_for_newer_member(adopt(target), map(scan_device, array.paths)))
     assert main(["extract", f"--output={tmp_path}/out", target]) == 0
     assert "check the file system" in capsys.readouterr().out

@@ -200,9 +200,8 @@ class FakeMembers:
     def note_attached(self, array):
         pass
 
-    async def clear_own_slot(self, state: ArrayState, index: int) -> str:
+    async def clear_own_slot(self, state: ArrayState, index: int) -> None:
         self.cleared.append(index)
-        return ""
 
 
 @pytest.mark.parametrize(("known", "cleared"), [(False, [0]), (True, [])])

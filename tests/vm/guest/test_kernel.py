@@ -481,13 +481,13 @@ class TestKernel(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_openers_are_found_without_a_stop(self, lab):
         await lab.start(array())
         path = lab.driver.device_path(ARRAY)
-        assert await lab.driver.why_in_use(ARRAY) == ""
+        assert await lab.driver.why_in_use(ARRAY) is None
         claim = os.open(path, os.O_RDONLY | os.O_EXCL)
-        why = await lab.driver.why_in_use(ARRAY)
+        why = str(await lab.driver.why_in_use(ARRAY))
         os.close(claim)
         assert "claimed" in why
         loop = sh("losetup", "--find", "--show", path)
-        why = await lab.driver.why_in_use(ARRAY)
+        why = str(await lab.driver.why_in_use(ARRAY))
         sh("losetup", "--detach", loop)
         assert Path(loop).name in why
 

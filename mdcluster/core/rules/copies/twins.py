@@ -103,11 +103,11 @@ def _member_among(disks: Sequence[Sighting], answer: Answer) -> Sighting | None:
     return found[0] if len(found) == 1 else None
 
 
-def re_add_refusal(state: ArrayState, device: DeviceId, path: str) -> str:
+def re_add_refusal(state: ArrayState, device: DeviceId, path: str) -> Refusal | None:
     """Refuse a known clone of a failed member. The bitmaps lack the writes since it was taken."""
     member = state.member(device) or state.removed_member(device)
     if member is None or member in state.writable:
-        return ""
+        return None
     removal = ("--remove", device) if member in state.members else ()
     cause = f"{path} is a clone from before the member failed, and may lack its last writes"
     cure = mdcadm(state.name, *removal, "--add-spare", path)

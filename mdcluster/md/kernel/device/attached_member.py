@@ -131,19 +131,21 @@ def status_of(member: AttachedMember) -> MemberStatus:
 
 def flush_disk(
     path: str, number: tuple[int, int], only_errnos: Container[int | None] | None = None
-) -> str:
-    """Return why the flush failed, or ''. If `only_errnos` is given, other errors are ignored."""
+) -> str | None:
+    """Return why the flush failed, or None. If `only_errnos` is given, other errors are ignored."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
-        return ""  # `ArrayWatcher` reports a device that has vanished.
+        return None  # `ArrayWatcher` reports a device that has vanished.
     try:
         if os.fstat(fd).st_rdev == os.makedev(*number):  # The path may name another disk by now.
             os.fsync(fd)
     except OSError as error:
         return (
-            f"flush: {error.strerror}" if only_errnos is None or error.errno in only_errnos else ""
+            f"flush: {error.strerror}"
+            if only_errnos is None or error.errno in only_errnos
+            else None
         )
     finally:
         os.close(fd)
-    return ""
+    return None

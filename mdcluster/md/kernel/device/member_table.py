@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.md.kernel.device.array_device import (
     DISK_TIMEOUT_S,
     DISK_UNRESPONSIVE_AFTER_S,
@@ -87,9 +88,9 @@ class MemberTable:
                     return True
         return self.md.dir.has_io_in_flight and not self.pending_failure()
 
-    def why_members_cannot_change(self) -> str:
-        """Return why a change of members would block, or ''. The reason is a pending failure, or a
-        member that has completed none of its requests for `DISK_UNRESPONSIVE_AFTER_S`."""
+    def why_members_cannot_change(self) -> Refusal | None:
+        """Return why a change of members would block, or None. The reason is a pending failure, or
+        a member that has completed none of its requests for `DISK_UNRESPONSIVE_AFTER_S`."""
         end_s, delays_s = time.monotonic() + DISK_UNRESPONSIVE_AFTER_S, poll_delays_s()
         before = {member: member.dir.completed_requests for member in self.members.values()}
         while True:
@@ -98,22 +99,26 @@ class MemberTable:
                 for m, n in before.items()
                 if m.has_outstanding_io and m.dir.completed_requests == n
             ]
-            why = self.pending_failure() or (f"{silent[0].path} does not answer" if silent else "")
-            if not why or time.monotonic() >= end_s:
-                return why and f"{why}; md cannot change members until that is resolved"
+            failure = self.pending_failure()
+            if not (failure or silent):
+                return None
+            if time.monotonic() >= end_s:
+                why = failure or f"{silent[0].path} does not answer"
+                cause = f"{why}; md cannot change members until that is resolved"
+                return Refusal(Code.PREPARE_FAILED, cause)
             time.sleep(next(delays_s))
 
-    def pending_failure(self) -> str:
-        """Return a text that names a member whose failure still blocks writes, or ''."""
+    def pending_failure(self) -> str | None:
+        """Return a text that names a member whose failure still blocks writes, or None."""
         return self.pending_failure_of(self.members.values())
 
     @staticmethod
-    def pending_failure_of(members: Iterable[AttachedMember]) -> str:
+    def pending_failure_of(members: Iterable[AttachedMember]) -> str | None:
         for member in members:
             status = status_of(member)
             if status.blocked or (status.unacknowledged_errors and not status.faulty):
                 return f"the failure of {member.path} is pending"
-        return ""
+        return None
 
     def unrepaired_reads(self, member: AttachedMember) -> tuple[tuple[int, int], ...]:
         """Return the member's new bad blocks, if only reads have caused them. md sets `write_error`

@@ -11,6 +11,7 @@ from pathlib import Path
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, SyncKind
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies.reads import Demotions
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.md import results as md
@@ -106,7 +107,7 @@ class KernelDriver:
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
         await self._arrays[array].set_read_only(on)
 
-    async def why_in_use(self, array: ArrayId) -> str:
+    async def why_in_use(self, array: ArrayId) -> Refusal | None:
         return await self._arrays[array].why_in_use()
 
     async def set_bitmap(
@@ -173,7 +174,7 @@ class KernelDriver:
         await self._arrays[array].syncs.interrupt()
         await self._call(array, lambda it: it.roles.add(member, path))
 
-    async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
+    async def why_not_change(self, array: ArrayId, *, reshape: bool) -> Refusal | None:
         return await self._arrays[array].members.why_not_change(reshape=reshape)
 
     async def mark_in_sync(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:

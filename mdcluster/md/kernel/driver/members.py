@@ -9,6 +9,7 @@ from typing import Final
 from mdcluster.core.local.read_pinning import must_pin
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.reads import distrusted
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.md import results as md
@@ -199,10 +200,10 @@ class Members:
             with bad_blocks.without_entries(member, found):
                 self._reattach(member)
 
-    async def why_not_change(self, *, reshape: bool) -> str:
+    async def why_not_change(self, *, reshape: bool) -> Refusal | None:
         for member in [*self._array.table.members.values()]:
             if self._array.table.is_last_in_sync_copy(member) and member.is_gone:
-                return md.LAST_COPY_GONE_MESSAGE.format(member.path)
+                return Refusal(Code.PREPARE_FAILED, md.LAST_COPY_GONE_MESSAGE.format(member.path))
         if self._array.md.is_linux_6_1 and not reshape:
-            return ""
+            return None
         return await self._calls.lane("members of").run(self._array.table.why_members_cannot_change)

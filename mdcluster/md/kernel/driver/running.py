@@ -7,6 +7,7 @@ from typing import Final
 
 from mdcluster.core.backoff import doubled
 from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.md import results as md
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io.counters import disk_counters
@@ -79,15 +80,18 @@ class RunningArray:
             await self.syncs.interrupt()
         await self.calls.run_to_end(lambda: self.array.set_read_only(on, self._close_wait_s))
 
-    async def why_in_use(self) -> str:
-        """Return why `stop` would be refused, or ''. Give udev time to close the array first."""
+    async def why_in_use(self) -> Refusal | None:
+        """Return why `stop` would be refused, or None. Give udev time to close the array first."""
         end_s = time.monotonic() + self._close_wait_s
         find = partial(find_opener, self.array.md.device_path, self.array.md.root)
         while True:
             opener = await self.calls.lane("openers of").run(find)
             why = opener.description if opener else self.array.table.pending_failure()
-            if not why or (opener and opener.is_persistent) or time.monotonic() >= end_s:
-                return why and f"array {self.array.md.name} is in use on this node ({why})"
+            if not why:
+                return None
+            if (opener and opener.is_persistent) or time.monotonic() >= end_s:
+                cause = f"array {self.array.md.name} is in use on this node ({why})"
+                return Refusal(Code.PREPARE_FAILED, cause)
             await asyncio.sleep(CLOSE_RETRY_S)
 
     async def stop(self, *, force: bool = False) -> bool:

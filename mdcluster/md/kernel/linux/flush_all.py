@@ -7,9 +7,9 @@ from mdcluster.host.files import open_fd
 from mdcluster.scheduling.threads import start_call
 
 
-def flush_all(paths: Sequence[str]) -> str:
-    """Flush all devices, wait for them, and return the reason for the first failure, or ''."""
-    problems = dict.fromkeys(paths, "not flushed")
+def flush_all(paths: Sequence[str]) -> str | None:
+    """Flush all devices, wait for them, and return the reason for the first failure, or None."""
+    problems: dict[str, str | None] = dict.fromkeys(paths, "not flushed")
 
     def flush(path: str) -> None:
         try:
@@ -18,11 +18,11 @@ def flush_all(paths: Sequence[str]) -> str:
         except OSError as error:
             problems[path] = f"flush: {error.strerror}"
         else:
-            problems[path] = ""
+            problems[path] = None
 
     others = [start_call(flush, path) for path in paths[1:]]
     for path in paths[:1]:
         flush(path)
     for other in others:
         other.wait()
-    return next((f"{path}: {why}" for path, why in problems.items() if why), "")
+    return next((f"{path}: {why}" for path, why in problems.items() if why), None)

@@ -32,10 +32,10 @@ class WriteAdmission:
     _postponed_steps: dict[str, Callable[[], None]] = field(default_factory=dict)
 
     @property
-    def why_writes_wait(self) -> str:
-        """The reason why md blocks all writes although no member has failed, or ''."""
+    def why_writes_wait(self) -> str | None:
+        """The reason why md blocks all writes although no member has failed, or None."""
         waits = not self.writes_allowed and self.md.dir.exists() and self.md.write_pending
-        return "writes wait until the array is activated" if waits else ""
+        return "writes wait until the array is activated" if waits else None
 
     def activate(self) -> None:
         """Admit new writes and unblock waiting writes, unless a member failure is pending."""

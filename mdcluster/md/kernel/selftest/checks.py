@@ -100,7 +100,7 @@ def passed(outcomes: Iterable[Outcome]) -> bool:
     return False not in results and True in results
 
 
-def _missing_prerequisite() -> str:
+def _missing_prerequisite() -> str | None:
     if os.geteuid() != 0:
         return "run as root: the test creates arrays on loop devices"
     if not is_installed("losetup"):
@@ -110,7 +110,7 @@ def _missing_prerequisite() -> str:
             run_tool("modprobe", "-a", *MODULES)
     except DriverError as error:
         return f"this kernel has no md with raid1 and raid10: {error}"
-    return ""
+    return None
 
 
 Check = Callable[["TrialArray"], str]

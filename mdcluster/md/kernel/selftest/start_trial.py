@@ -33,8 +33,8 @@ class KernelStartTrial:
         self._run_dir, self._has_gates, self._root, self._dev = run_dir, has_gates, root, dev
         self._built_in: set[str] = set()  # sysfs does not show every such module
 
-    def problem(self, levels: Collection[int]) -> str:
-        """Return why an array of one of these RAID levels could not start, or ''. This blocks."""
+    def problem(self, levels: Collection[int]) -> str | None:
+        """Return why an array of one of these RAID levels could not start, or None. This blocks."""
         try:
             load_md(self._root)
             for module in (f"raid{level}" for level in sorted(levels)):
@@ -54,7 +54,7 @@ class KernelStartTrial:
             try_replacing_a_file(self._run_dir / _SCRATCH_NAME)
         except OSError as error:
             return f"no file can be written in {self._run_dir}: {error.strerror}"
-        return ""
+        return None
 
     def _load(self, module: str) -> None:
         folder = self._root / "module" / module

@@ -226,12 +226,13 @@ class ArrayWatcher:
         }
         for member in members.values():
             count = member.unblock_count + (member.gate.failure_report_count if member.gate else 0)
-            why, kind = self._why_failed(member)
-            report = (member, kind, count)
-            if not why:
+            if (failure := self._why_failed(member)) is None:
                 if self._reported_failures.pop(member.device, None) and member.gate_holds_io:
                     self.wake()  # The polls had ended, and a transition may hide a new failure.
-            elif self._reported_failures.get(member.device) != report:
+                continue
+            why, kind = failure
+            report = (member, kind, count)
+            if self._reported_failures.get(member.device) != report:
                 self._reported_failures[member.device] = report
                 # Behind an error gate, only a bad sector can make md fail a member by itself.
                 if kind is FailureKind.MISSED_WRITES and member.gate:
@@ -247,11 +248,11 @@ class ArrayWatcher:
         if found:
             self._report_bad_sectors(found, member.device)
 
-    def _why_failed(self, member: AttachedMember) -> tuple[str, FailureKind]:
-        """Return why a member has failed, or '' if it works or the driver has already failed it."""
+    def _why_failed(self, member: AttachedMember) -> tuple[str, FailureKind] | None:
+        """Return why a member has failed, or None if it works or the driver has failed it."""
         changes = member.transition_count
         if member.failed or member.in_transition:
-            return "", FailureKind.NONE
+            return None
         status, errors = status_of(member), _corrected_errors(member)
         if (
             errors or status.unacknowledged_errors
@@ -264,7 +265,7 @@ class ArrayWatcher:
             or member.transition_count != changes
             or (status.faulty and self._array.md.was_stopped_by_others)
         ):
-            return "", FailureKind.NONE
+            return None
         if errors and (not member.gate or status.faulty or member in self._rewrites.diverged):
             text = f"read errors: {errors}; the kernel has rewritten the blocks"
             return text, FailureKind.REWRITTEN
@@ -289,7 +290,7 @@ class ArrayWatcher:
             )
         if gone:  # md would notice only at the next request, and a spare gets no requests.
             return "the device is gone", FailureKind.NONE
-        return "", FailureKind.NONE
+        return None
 
     def _has_only_failed_reads(self, member: AttachedMember) -> bool:
         """The status is read again, as another thread may have acknowledged the bad blocks."""

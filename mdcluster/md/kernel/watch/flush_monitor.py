@@ -103,8 +103,8 @@ class FlushMonitor:
             log.error("%s does not get the array's flushes yet: %s", member.path, error)
 
 
-def _flush_and_check_gate(member: AttachedMember) -> tuple[str, bool]:
-    """Return why the flush failed or '', and whether the member's error gate drops flushes."""
+def _flush_and_check_gate(member: AttachedMember) -> tuple[str | None, bool]:
+    """Return why the flush failed or None, and whether the member's error gate drops flushes."""
     return _flush(member), member.gate is not None and member.gate.device.drops_flushes
 
 
@@ -149,7 +149,7 @@ class _WriteCounters:
         return self._last_readings[member][1]
 
 
-def _flush(member: AttachedMember) -> str:
+def _flush(member: AttachedMember) -> str | None:
     """Flush the disk directly, since a daemon that blocked in the error gate could not exit. Ignore
     path errors if the member has an error gate, which delays md's own flushes during an outage."""
     return flush_disk(

@@ -43,7 +43,7 @@ def test_the_journal_keeps_its_bytes_and_the_remains_of_a_crash_go(store, tmp_pa
     before = store.path.read_bytes()
     for name in (".journal-trial", ".journal-trial.new"):
         (tmp_path / name).touch()
-    assert try_journal(store.path) == ""
+    assert try_journal(store.path) is None
     assert (store.path.read_bytes(), os.listdir(tmp_path)) == (before, ["journal"])
 
 
@@ -57,7 +57,7 @@ def test_a_vote_in_the_middle_of_a_trial_is_kept(store, tmp_path, monkeypatch, c
         return found
 
     monkeypatch.setattr(os, "pread", read_and_vote)
-    assert try_journal(store.path) == ""
+    assert try_journal(store.path) is None
     (again := Store.open(tmp_path, fresh=False)).close()
     assert (again.contents.hard_state.term, again.torn_write_warning) == (7, "")
 
@@ -67,14 +67,14 @@ def test_each_failing_step_is_a_problem_of_the_journal(store, monkeypatch, call)
     with monkeypatch.context() as patch:
         patch.setattr(os, call, failing(errno.EROFS))
         assert "Read-only file system" in try_journal(store.path)
-    assert try_journal(store.path) == ""
+    assert try_journal(store.path) is None
 
 
 def test_a_full_disk_is_a_problem_only_without_the_reserve(store, monkeypatch):
     if store.path.stat().st_blocks < 1024:
         pytest.skip("this file system cannot preallocate")
     monkeypatch.setattr(os, "fsync", failing(errno.ENOSPC))
-    assert try_journal(store.path) == ""
+    assert try_journal(store.path) is None
     shutil.copy(store.path, unreserved := store.path.with_name("copy"))
     assert "No space left" in try_journal(unreserved)
 
@@ -96,7 +96,7 @@ async def test_a_hung_disk_and_a_failed_commit_are_problems_of_the_journal(tmp_p
         await until_facts(daemon, lambda facts: not facts.journal_problem)
         with monkeypatch.context() as patch:
             patch.setattr(host, "DEADLINE_MS", 10)
-            patch.setattr(host, "try_journal", lambda _: answers.wait(TIMEOUT_S) and "")
+            patch.setattr(host, "try_journal", lambda _: answers.wait(TIMEOUT_S) and None)
             await until_facts(daemon, lambda facts: "has not answered" in facts.journal_problem)
         answers.set()
         await until_facts(daemon, lambda facts: not facts.journal_problem)
@@ -122,7 +122,7 @@ async def test_a_busy_daemon_does_not_postpone_a_trial_beyond_its_longest_period
 
 def test_the_embedded_driver_needs_a_socket_for_each_array(tmp_path):
     (tmp_path / ".trial").touch()
-    assert start_problem(tmp_path, ["r"]) == "" and not os.listdir(tmp_path)
+    assert start_problem(tmp_path, ["r"]) is None and not os.listdir(tmp_path)
     assert "No such file" in start_problem(tmp_path / "gone", ["r"])
     assert "too long" in start_problem(tmp_path, ["r", "r" * 100])
     (tmp_path / "r.sock").touch()
@@ -159,7 +159,7 @@ def kernel(tmp_path, monkeypatch):
 
 def test_the_kernel_trial_loads_each_module_once_and_leaves_no_file(kernel, tmp_path):
     trial = kernel()
-    assert trial.problem([1]) == trial.problem([1]) == ""
+    assert trial.problem([1]) is trial.problem([1]) is None
     assert (tmp_path / "bin/asked").read_text().split() == ["raid1", *start_trial.GATE_MODULES]
     assert not os.listdir(tmp_path / "run") and not os.listdir(tmp_path / "dev/md")
     assert not (tmp_path / "sys/module/md_mod/parameters/new_array").read_text()

@@ -577,7 +577,7 @@ async def test_a_spectator_never_writes(lab: EmbeddedLab) -> None:
     lab.break_reads(device(0))
     assert await lab.read(0, BLOCK) == bytes(BLOCK)
     await lab.driver.fail(ARRAY, device(0))
-    assert await lab.driver.why_in_use(ARRAY) == ""
+    assert await lab.driver.why_in_use(ARRAY) is None
     await lab.driver.remove(ARRAY, device(0))
     await lab.driver.add(ARRAY, member(4, role=0), lab.path(device(4)))
     await lab.driver.stop(ARRAY)

@@ -335,7 +335,7 @@ def test_md_may_be_waiting_for_a_disk_that_shows_nothing(md: FakeMd, tmp_path: P
     waits.append(found.table.waits_for_devices)
     assert waits == [False, True, False, True]
     md.set_member(0, "in_sync")
-    assert "/dev/x does not answer" in found.table.why_members_cannot_change()
+    assert "/dev/x does not answer" in str(found.table.why_members_cannot_change())
     md.set_member(1, "faulty")
     assert not found.table.why_members_cannot_change(), "a dead disk keeps its successor out"
 

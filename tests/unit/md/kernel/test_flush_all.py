@@ -10,7 +10,7 @@ from tests.unit.limits import LIMIT_S
 def test_all_are_flushed_at_once(tmp_path, monkeypatch):
     together = threading.Barrier(3, timeout=LIMIT_S)
     monkeypatch.setattr(os, "fsync", lambda _: together.wait())
-    assert flush_all([str(tmp_path), __file__, os.devnull]) == ""
+    assert flush_all([str(tmp_path), __file__, os.devnull]) is None
 
 
 def test_a_failure_in_another_thread_is_reported(tmp_path):

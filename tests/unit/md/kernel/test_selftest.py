@@ -52,7 +52,7 @@ def test_a_check_that_hangs_is_the_last(monkeypatch: pytest.MonkeyPatch) -> None
         tried.append(name)
         return checks.HungOutcome(name, False, "any words")
 
-    monkeypatch.setattr(checks, "_missing_prerequisite", lambda: "")
+    monkeypatch.setattr(checks, "_missing_prerequisite", lambda: None)
     monkeypatch.setattr(checks, "is_installed", lambda tool: True)
     monkeypatch.setattr(checks, "_run_with_timeout", in_time)
     assert len(list(checks.self_test())) == len(tried) == 1

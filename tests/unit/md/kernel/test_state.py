@@ -198,7 +198,7 @@ def test_writes_stay_suspended_until_a_failed_load_has_succeeded(shape, monkeypa
 def test_an_interrupted_last_window_is_not_complete(kind, monkeypatch):
     parts = MagicMock()
     parts.md.geometry = geometry_of(array())
-    parts.table.pending_failure.return_value = ""
+    parts.table.pending_failure.return_value = None
     sync = KernelSync(parts, kind, 0, lambda: None)
     monkeypatch.setattr(sync, "_wait_for_md", lambda _: sync.interrupt())
     with pytest.raises(DriverError, match="early"):
@@ -220,7 +220,7 @@ def hiding():
     parts = Mock()
     parts.md.rejects_writes = parts.table.has_path_outage = parts.reads.pinned = False
     parts.reads.configure_mock(uses_failfast=False, avoided_members=frozenset())
-    parts.table.configure_mock(members={}, has_closed_gate=False, pending_failure=lambda: "")
+    parts.table.configure_mock(members={}, has_closed_gate=False, pending_failure=lambda: None)
     parts.bad_blocks.hiding_members = frozenset({"first"})
     return parts
 

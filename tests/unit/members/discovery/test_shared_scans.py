@@ -118,7 +118,7 @@ async def test_a_disk_is_not_skipped_as_the_member_that_it_no_longer_is(host, tm
 async def test_a_nonce_is_found_on_a_disk_that_was_another_member_at_the_last_look(host, tmp_path):
     (tmp_path / "far").mkdir()
     writer, path = Host(tmp_path / "far", 1), image(tmp_path / "far", "disk")
-    _, nonces = await writer.members.write_nonces(1, kit.ARRAY, [kit.new_member(path, 5, 0)], False)
+    nonces = await writer.members.write_nonces(1, kit.ARRAY, [kit.new_member(path, 5, 0)], False)
     shutil.copyfile(path, tmp_path / "b")
     found = await host.members.prepare([DeviceClaim(device(5), "", nonces[0][1])])
     assert [*dict(found.found)] == [device(5)]

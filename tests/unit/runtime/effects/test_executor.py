@@ -54,6 +54,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import MdclusterError
 from mdcluster.md.driver import Listener
 from mdcluster.md.embedded.no_kernel import WithoutKernel
@@ -91,7 +92,7 @@ class FakeDriver(WithoutKernel):
         self.current_status = STATUS
         self.running = True
         self.stops_clean = True
-        self.reshape_refusal = ""
+        self.reshape_refusal = None
         self.last_args: dict[str, tuple[object, ...]] = {}  # the last arguments of each call
         self.listener: Listener | None = None
         self.changed = asyncio.Event()
@@ -132,8 +133,8 @@ class FakeDriver(WithoutKernel):
     def arrays(self) -> tuple[ArrayId, ...]:
         return (ARRAY,) if self.running else ()
 
-    async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        return self.reshape_refusal if reshape else ""
+    async def why_not_change(self, array: ArrayId, *, reshape: bool) -> Refusal | None:
+        return self.reshape_refusal if reshape else None
 
     def pass_over(self, array, devices): ...
 
@@ -159,7 +160,7 @@ class FakeMembers:
     async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool) -> FoundDevices:
         if self.error is not None:
             raise self.error
-        return FoundDevices("")
+        return FoundDevices(None)
 
     def state(self, array: ArrayId) -> ArrayState:
         return STATE
@@ -648,9 +649,9 @@ async def test_a_start_round_after_the_stop_starts_the_array(rig: Rig) -> None:
 async def test_a_reshape_is_refused_while_a_member_failure_is_pending(rig: Rig) -> None:
     """A committed reshape would deadlock: it waits for a failed write that waits for its apply."""
     await run_an_array(rig)
-    rig.driver.reshape_refusal = "the failure of /dev/b is pending"
+    rig.driver.reshape_refusal = Refusal(Code.PREPARE_FAILED, "the failure of /dev/b is pending")
     rig.start(PrepareDevices(OP, ARRAY, (), stopping=False))
-    await rig.wait_for_events(Prepared(OP, rig.driver.reshape_refusal, (), ()))
+    await rig.wait_for_events(Prepared(OP, str(rig.driver.reshape_refusal), (), ()))
 
 
 async def test_restoring_the_array_after_a_cancelled_stop_is_retried(

@@ -94,8 +94,8 @@ async def test_only_a_source_of_a_sync_must_be_proven_intact(monkeypatch, fault)
     watch.expected_metadata = lambda array: {"r0a": fault != "unexpected", "r0b": True}
     try:
         assert f"that {source} is intact" in await watch.find_foreign_write("r0", [source])
-        assert disks.hung or await watch.find_foreign_write("r0", ["r0b"]) == ""
-        assert await watch.find_foreign_write("r0") == ""
+        assert disks.hung or await watch.find_foreign_write("r0", ["r0b"]) is None
+        assert await watch.find_foreign_write("r0") is None
     finally:
         disks.release.set()
 
