@@ -80,7 +80,7 @@ class Frontend:
             network,
         )
         self._streams: tuple[observe.EventStream, ...] = ()  # `observe` holds only weak references.
-        self._nvme = NvmeMonitor(core.disks.registry, core.disks.arrays)
+        self._nvme = NvmeMonitor(core.disks.registry, core.disks.access.arrays)
 
     async def start(self, owned: AsyncExitStack, service: ServiceControl) -> MdstatCopy:
         """Start accepting input: connections from other nodes, and requests from `mdcadm`."""

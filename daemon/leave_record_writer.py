@@ -24,7 +24,7 @@ async def write_leave_records(
     except StoreError as error:
         log.warning("other nodes will wait for this one, or fence it: %s", error)
         return
-    states = {state.uuid: state for state in disks.arrays()}
+    states = {state.uuid: state for state in disks.access.arrays()}
     for record in (one for one in new_records if one.array in states):
         state = states[record.array]
         if not await disks.leave_records.write(state, record):

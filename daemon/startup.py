@@ -172,8 +172,8 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     owned.push_async_callback(cleanup.close_devices, driver, disks)
     cleanup.runtime = runtime
     if not live.config.own_node.spectator:
-        runtime.remote_calls.methods[MARK_METHOD] = disks.mark_member
-        owned.callback(disks.stop_marking)
+        runtime.remote_calls.methods[MARK_METHOD] = disks.membership.mark_member
+        owned.callback(disks.membership.stop_marking)
     owned.enter_context(reporting_thread_crashes(runtime.broken))
     owned.enter_context(reporting_task_crashes(runtime.broken))
     history = History(settings.paths.state_dir, lambda: node.stable_state.term)
@@ -220,7 +220,7 @@ async def start_effect_handlers(
         inherited=core.inherited_arrays,
         reservations=reservations,
         header_poller=watch,
-        saver_for_repair=lambda array: saved.saver_for_sync(lambda: disks.state(array)),
+        saver_for_repair=lambda array: saved.saver_for_sync(lambda: disks.access.state(array)),
         expected_metadata=snapshots.expected_metadata,
         may_skip_blank=lambda: live.settings.resync.skip_blank,
     )

@@ -24,9 +24,9 @@ async def report_member_sites(
     """Report the members' sites to the core until cancelled. A vanished device keeps its site."""
     reported = SitesFound(())
     async for _ in every(POLL_S, at_once=True):
-        known = [member for state in disks.arrays() for member in state.members]
+        known = [member for state in disks.access.arrays() for member in state.members]
         if sites().devices or any(member.site for member in known):
-            paths = disks.paths
+            paths = disks.registry.paths
             mine = {m.device: paths[m.device] for m in known if m.device in paths}
             if (found := await asyncio.to_thread(_sites_of, sites(), mine)) != reported:
                 feed(reported := found)

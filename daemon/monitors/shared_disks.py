@@ -26,8 +26,8 @@ async def report_shared_disks(disks: MemberDisks, feed: Callable[[Event], None])
     forget_at_s = 0.0
     reported: SharedDisksFound | None = None  # After a crash, the core has an earlier report.
     async for _ in every(POLL_S, at_once=True):
-        paths = disks.paths
-        listed = ((state.uuid, m.device) for state in disks.arrays() for m in state.members)
+        paths = disks.registry.paths
+        listed = ((state.uuid, m.device) for state in disks.access.arrays() for m in state.members)
         members = {device: (array, paths[device]) for array, device in listed if device in paths}
         if members != known:
             known = members

@@ -22,10 +22,10 @@ def clone_waits(disks: MemberDisks, node: str) -> Iterator[WaitInfo]:
     registry = disks.registry
     for device, found in registry.twins.items():
         # Since the scan, a clone may have become a member in its own right.
-        members = (member.device for state in disks.arrays() for member in state.writable)
+        members = (member.device for state in disks.access.arrays() for member in state.writable)
         reused = {registry.path_of(other) for other in members if other != device}
         paths = sorted(set(found) - reused)
-        state = next((state for state in disks.arrays() if state.member(device)), None)
+        state = next((state for state in disks.access.arrays() if state.member(device)), None)
         if state is None or len(paths) < 2:
             continue
         member = registry.path_of(device)
@@ -48,7 +48,7 @@ async def log_clones(disks: MemberDisks, node: str) -> None:
     async for _ in every(INTERVAL_S):
         if clone_warnings(disks, node):
             await disks.registry.scan(only=())
-        elif disks.arrays():
+        elif disks.access.arrays():
             await disks.registry.scan_if_disks_changed()
         found = clone_warnings(disks, node)
         for text in sorted(found - logged):

@@ -48,7 +48,7 @@ class LocalSnapshots:
         self._driver = driver
         self._disks = disks
         self._view = view
-        known = {state.snapshot.uuid for state in disks.arrays() if state.snapshot}
+        known = {state.snapshot.uuid for state in disks.access.arrays() if state.snapshot}
         self._running = known & set(driver.arrays())
         self._lock = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -115,14 +115,14 @@ class LocalSnapshots:
     async def _find_member_path(self, array: ArrayState) -> str:
         """Return the path of the snapshot's member, rejecting clones and older copies of it."""
         (member,) = array.members
-        result = await self._disks.prepare((DeviceClaim(member.device, "", b""),))
+        result = await self._disks.verifier.prepare((DeviceClaim(member.device, "", b""),))
         why = str(result.problem) if result.problem else next((x for _, x in result.missing), None)
         if not why and result.found[0][1] < member.version_at_failure:
             why = "the device found here is an older copy"
         if why:
             cause = f"cannot assemble snapshot {array.name} from member {member.device}: {why}"
             raise RequestError(Refusal(Code.NOT_FOUND, cause, "make the disk visible to this node"))
-        return self._disks.paths[member.device]
+        return self._disks.registry.paths[member.device]
 
     async def _start(self, state: ArrayState, snapshot: Snapshot) -> StartResult:
         driver, array = self._driver, snapshot_array(state)

@@ -36,7 +36,6 @@ from mdcluster.formatting import excerpt
 from mdcluster.host.devnames import array_name_of
 from mdcluster.members.adoption import stand_in_paths
 from mdcluster.members.discovery.device_scan import DeviceScan
-from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
 from mdcluster.metadata.superblock import ROLE_MAX
@@ -64,6 +63,8 @@ _AddMemberArgs = verbs.CreateArgs | verbs.ManageArgs | MemberArgs | verbs.GrowAr
 
 class DeviceScanner(Protocol):
     """Access to this node's devices, implemented by `MemberDisks`."""
+
+    md_raises_block_size: bool  # of a running array
 
     @property
     def paths(self) -> Mapping[DeviceId, str]:
@@ -160,8 +161,7 @@ class RequestBuilder:
             members = await self._devices.look(await self._visible_paths(state.writable))
             array_bytes = max([state.block_bytes, *(x.block_bytes for x in members.values())])
             sizes = new.block_bytes, array_bytes
-            devices = self._devices
-            raises = isinstance(devices, MemberDisks) and devices.md_raises_block_size
+            raises = self._devices.md_raises_block_size
             if refusal := block_size_refusal(
                 state, new.path, *sizes, force=args.force, md_raises=raises
             ):

@@ -24,7 +24,7 @@ async def require_member(
         return
     await registrations.register(path)
     status = await registrations.status(path)  # A read of a lost disk would take longer to fail.
-    users = await disks.expected_users(device, path)
+    users = await disks.membership.expected_users(device, path)
     if users and not status.reserved and status.keys.isdisjoint(map(key_of, users)):
         raise ReservationError(
             f"{path} is not reserved, and has no key of a node that runs its array: "

@@ -40,5 +40,6 @@ def _is_blank_on(path: str, expected: ExpectedMetadata, state: ArrayState, index
         return False
     # The slot would also be blank on a clone, or on a disk that was erased.
     return (
-        identity_of(path) == expected.identity and judge_metadata(path, expected) is DiskFinding.INTACT
+        identity_of(path) == expected.identity
+        and judge_metadata(path, expected) is DiskFinding.INTACT
     )

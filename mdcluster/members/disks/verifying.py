@@ -32,7 +32,7 @@ STABLE_PATH_ADVICE = "use a path that is the same on all nodes, see /dev/disk/by
 
 @dataclass(frozen=True, slots=True)
 class FoundDevices:
-    """The result of `MemberDisks.prepare`, which becomes the core's `Prepared` event."""
+    """The result of `Verifier.prepare`, which becomes the core's `Prepared` event."""
 
     problem: Refusal | None
     found: tuple[tuple[DeviceId, CommitVersion], ...] = ()

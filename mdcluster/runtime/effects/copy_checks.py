@@ -33,7 +33,7 @@ class CopyChecks:
         self, state: ArrayState, commit: CommitVersion, on_members: CommitVersion
     ) -> ForeignWrite | None:
         """Look at each member that md has yet to open. A read that hangs raises an error."""
-        paths, opened = await self.disks.paths_of(state), self.driver.in_use_by(state.uuid)
+        paths, opened = await self.disks.verifier.paths_of(state), self.driver.in_use_by(state.uuid)
 
         async def check(member: Member, path: str) -> ForeignWrite | None:
             least = views.version_to_find(state, member, commit, on_members)
@@ -51,7 +51,7 @@ class CopyChecks:
 
     async def first_start_refusal(self, state: ArrayState) -> Refusal | None:
         """Return an error if no commit has reached all members yet, and one has lost its nonce."""
-        is_new = self.disks.version_on_members(state.uuid) == ZERO_VERSION
+        is_new = self.disks.access.version_on_members(state.uuid) == ZERO_VERSION
         if not is_new or state.uuid in self.driver.arrays():
             return None
         unclaimed = await self._find_unclaimed(state, state.writable)
@@ -73,7 +73,7 @@ class CopyChecks:
         new = [one for one in members if one.device not in opened]
         if not new:
             return {}
-        paths = await self.disks.paths_of(state)
+        paths = await self.disks.verifier.paths_of(state)
         found = [(one, paths[one.device]) for one in new if one.device in paths]
         run, deadline_ms = self.disks.workers.run, self.disks.registry.deadline_ms
         writes = await asyncio.gather(
@@ -86,7 +86,7 @@ class CopyChecks:
         """Read the sources, if one of the disks to be overwritten has older data of the array.
 
         While other nodes run the array, they do this instead, because one of them will copy."""
-        state = next((one for one in self.disks.arrays() if one.uuid == array), None)
+        state = next((one for one in self.disks.access.arrays() if one.uuid == array), None)
         if state is None or (state.running and array not in self.driver.arrays()):
             return None
         for device, path in paths.items():

@@ -52,7 +52,7 @@ class DiskEffects:
             effects.ForgetPrepared: lambda e: self._run.arrays.abandon_stop(e.op),
             effects.ProbeMember: lambda e: self._run.queue_with_error_reply(
                 ("probe", e.array, e.device),
-                lambda e: self._disks.probe(self._disks.state(e.array), e.device),
+                lambda e: self._disks.writer.probe(self._disks.access.state(e.array), e.device),
                 e,
                 lambda why: events.Probed(e.op, why),
             ),
@@ -91,10 +91,10 @@ class DiskEffects:
             if why:
                 return events.Prepared(effect.op, str(why), (), ())
         if effect.size_sectors and (
-            why := await self._disks.size_problem(array, effect.size_sectors)
+            why := await self._disks.verifier.size_problem(array, effect.size_sectors)
         ):
             return events.Prepared(effect.op, str(why), (), ())
-        result = await self._disks.prepare(effect.claims, named=effect.paths_are_local)
+        result = await self._disks.verifier.prepare(effect.claims, named=effect.paths_are_local)
         targets = {claim.device: claim.path for claim in effect.claims if claim.nonce}
         if (
             targets
@@ -124,7 +124,7 @@ class DiskEffects:
         self, effect: effects.WriteSuperblocks
     ) -> events.SuperblocksWritten:
         entry = effect.entry
-        written, failed = await self._disks.write_superblocks(
+        written, failed = await self._disks.writer.write_superblocks(
             entry, effect.on_members, late_writes=effect.late_writes
         )
         found = [verdict for _, verdict in failed]
@@ -144,7 +144,7 @@ class DiskEffects:
 
     async def _erase_superblock(self, effect: effects.EraseSuperblock) -> Refusal | None:
         paths = self._reservations.paths_of([effect.device]) if self._reservations else []
-        why = await self._disks.erase(effect.array, effect.device, effect.path, effect.force)
+        why = await self._disks.eraser.erase(effect.array, effect.device, effect.path, effect.force)
         if self._reservations and not why:
             await self._reservations.clear(paths)
         return why
@@ -154,7 +154,7 @@ class DiskEffects:
         if targets and (refusal := await self._copy_checks.target_refusal(effect.array, targets)):
             why = await self._copy_checks.restart_advice(effect.array) or refusal
             return events.NoncesWritten(effect.op, why, ())
-        nonces = await self._disks.write_nonces(
+        nonces = await self._disks.claims.write_nonces(
             effect.op, effect.array, effect.members, effect.force, effect.adopt
         )
         if isinstance(nonces, Refusal):
@@ -164,7 +164,7 @@ class DiskEffects:
     async def _drop_nonces(self, effect: effects.DropNonces) -> None:
         """Remove the nonces. A failure is only logged, since a leftover nonce is harmless."""
         try:
-            await self._disks.drop_nonces(effect.op)
+            await self._disks.claims.drop_nonces(effect.op)
         except EXPECTED_ERRORS as error:
             log.error(
                 "cannot remove identification marks (nonces) from the devices: %s",
@@ -174,7 +174,7 @@ class DiskEffects:
     def _begin_read_leave_records(self, effect: effects.ReadLeaveRecords) -> None:
         async def read() -> None:
             disks = self._disks
-            records = await disks.leave_records.read(disks.arrays(), effect.incarnation)
+            records = await disks.leave_records.read(disks.access.arrays(), effect.incarnation)
             self._run.feed(events.LeaveRecordsRead(records))
 
         self._run.queue_unless_busy(("leave records", effect.incarnation), read)

@@ -59,7 +59,7 @@ class LocalArrays:
     async def _apply(self, state: ArrayState, before_run: BeforeRunHook) -> None:
         here = state.uuid in self._driver.arrays()
         wanted = self.wants(state)
-        paths = await self._disks.paths_of(state) if wanted else {}
+        paths = await self._disks.verifier.paths_of(state) if wanted else {}
         missing = [m.device for m in state.in_sync if m.device not in paths]
         if wanted and self._spectator and missing and not survives_without(state, *missing):
             raise MissingMemberError(
@@ -85,7 +85,7 @@ class LocalArrays:
             spectator=self._spectator,
         )
         await run_steps(self._driver, steps, before_run)
-        self._disks.note_attached(state.uuid)
+        self._disks.membership.note_attached(state.uuid)
         device = self._driver.status(state.uuid).device if wanted and state.exclusive else ""
         await self._page_caches.drop_if_due(state, device)
 
@@ -108,7 +108,7 @@ class LocalArrays:
         if slot is None:
             raise DriverError(f"array {state.name}: the commit lists no bitmap slot for this node")
         if stale or (state.uuid, slot.index) not in self._used_slots:
-            if problem := await self._disks.clear_own_slot(state, slot.index):
+            if problem := await self._disks.writer.clear_own_slot(state, slot.index):
                 raise DriverError(f"array {state.name}: bitmap slot {slot.index}: {problem}")
             self._used_slots.add((state.uuid, slot.index))
         return slot_offset_sectors(state, slot.index)

@@ -42,7 +42,7 @@ class SnapshotWatch:
         self._stored_array, self._feed_core = stored_array, feed_core
 
     def arrays_and_snapshots(self) -> Iterator[ArrayId]:
-        for state in self._disks.arrays():
+        for state in self._disks.access.arrays():
             yield state.uuid
             if state.snapshot is not None and state.snapshot.ready:
                 yield state.snapshot.uuid
@@ -59,7 +59,7 @@ class SnapshotWatch:
         return {device: ExpectedMetadata(origin.uuid, device, member.version_at_failure, opened)}
 
     def _origin_of(self, snapshot: ArrayId) -> ArrayState | None:
-        states = () if self._stored_array(snapshot) else self._disks.arrays()
+        states = () if self._stored_array(snapshot) else self._disks.access.arrays()
         return next((one for one in states if one.snapshot and one.snapshot.uuid == snapshot), None)
 
     def feed(self, event: events.Event) -> None:

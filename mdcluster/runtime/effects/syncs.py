@@ -14,6 +14,7 @@ from mdcluster.md import results as md
 from mdcluster.md.driver import BitsOnlyOnTargetsError, Driver
 from mdcluster.md.scrub import SaveOverwritten, Scrub
 from mdcluster.md.thin.map_policy import MapPolicy
+from mdcluster.members.disks.blank_slots import is_slot_blank
 from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.slots import slot_offset_sectors
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS, error_text
@@ -42,7 +43,7 @@ class SyncEffects:
             effects.MergeBits: self._run.in_array_queue(self._set_bitmap_bits),
             effects.ZeroSlot: lambda e: self._run.queue_with_error_reply(
                 e.array,
-                lambda e: self._disks.zero_slot(self._disks.state(e.array), e.index),
+                lambda e: self._disks.writer.zero_slot(self._disks.access.state(e.array), e.index),
                 e,
                 lambda why: events.SlotZeroed(e.array, e.incarnation, why),
             ),
@@ -68,11 +69,11 @@ class SyncEffects:
 
     async def _read_slot(self, effect: effects.ReadSlot) -> events.SlotRead:
         return events.SlotRead(
-            effect, await self._disks.is_slot_blank(effect.state, effect.slot.index)
+            effect, await is_slot_blank(self._disks.access, effect.state, effect.slot.index)
         )
 
     async def _merge_bits(self, effect: effects.MergeBits) -> None:
-        state = self._disks.state(effect.array)
+        state = self._disks.access.state(effect.array)
         offsets = tuple(slot_offset_sectors(state, index) for index in effect.slots)
         try:
             await self._driver.merge_bits(effect.array, offsets)
@@ -86,7 +87,7 @@ class SyncEffects:
         await self._run.wait_idle((effect.array, "sync"))
         self._start_errors.pop(effect.array, None)
         try:
-            copies = Copies(self._disks.state(effect.array))
+            copies = Copies(self._disks.access.state(effect.array))
             maps = self._maps.setdefault(effect.array, MapPolicy(self._may_skip_blank))
             scrub = Scrub(effect.repair, self._saver_for_repair(effect.array), copies, maps)
             await self._driver.begin_sync(effect.array, effect.kind, effect.position_sectors, scrub)

@@ -154,11 +154,11 @@ class Host:
 
     async def create(self, change: CreateArray) -> ArrayState:
         """Write the nonces, commit the new array at version (1, 2), and write its superblocks."""
-        nonces = await self.members.write_nonces(1, ARRAY, change.members, False)
+        nonces = await self.members.claims.write_nonces(1, ARRAY, change.members, False)
         assert not isinstance(nonces, Refusal) and len(nonces) == len(change.members)
         state = state_after(None, change, runners=INCARNATIONS)
         self.set_entry(entry(state))
-        written, failed = await self.members.write_superblocks(entry(state))
+        written, failed = await self.members.writer.write_superblocks(entry(state))
         assert failed == () and len(written) == len(change.members)
         return state
 

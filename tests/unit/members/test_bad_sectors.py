@@ -43,7 +43,7 @@ async def test_a_new_writer_finds_and_rewrites_a_member_with_a_bad_sector(
     host = Host(tmp_path)
     await host.members.registry.scan()
     assert host.members.paths == {kit.device(n): path for n, path in enumerate(paths)}
-    written, failed = await host.members.write_superblocks(entry(state, 4))
+    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
     assert (len(written), failed) == (2, ())
     monkeypatch.undo()  # A real disk remaps a bad sector when it is written.
     found = on_disk(paths[0])
@@ -64,7 +64,7 @@ async def test_a_bitmap_slot_is_zeroed_all_the_same(
         file.seek(at)
         file.write(b"\x07")
     bad_sectors(paths[0], monkeypatch)(at)
-    assert await host.members.zero_slot(state, 1) is None
+    assert await host.members.writer.zero_slot(state, 1) is None
     assert Path(paths[0]).read_bytes()[at : at + 4096] == bytes(4096)
 
 
@@ -83,5 +83,5 @@ async def test_only_a_path_error_gets_the_retry_time(
         raise OSError(getattr(errno, error), error)
 
     monkeypatch.setattr(os, "pwrite", refuse)
-    _, failed = await host.members.write_superblocks(entry(state, 4))
+    _, failed = await host.members.writer.write_superblocks(entry(state, 4))
     assert [isinstance(why, Unreachable) for _, why in failed] == [may_be_an_outage] * 2

@@ -38,7 +38,7 @@ async def mirror(folder):
 
 
 async def build(host, verb, *args, **more):
-    builder = RequestBuilder(host.members, lambda: view(*host.members.arrays()))
+    builder = RequestBuilder(host.members, lambda: view(*host.members.access.arrays()))
     requests = await builder.build_changes(verb, verbs.ARGS[verb]("p", *args, **more))
     return [request.change for request in requests]
 
@@ -74,8 +74,8 @@ async def test_a_clone_is_reported_and_erased_but_never_taken_for_the_member(tmp
         await build(host, Verb.ATTACH, "data", clone)
     assert await build(host, Verb.ATTACH, "data", clone, force=True)
     (erase,) = await build(host, Verb.ERASE, clone)
-    assert "is a member" in str(await host.members.erase(ARRAY, erase.device, a, True))
-    assert await host.members.erase(ARRAY, erase.device, clone, False) is None
+    assert "is a member" in str(await host.members.eraser.erase(ARRAY, erase.device, a, True))
+    assert await host.members.eraser.erase(ARRAY, erase.device, clone, False) is None
     assert scan_device(clone).member_ids is None
     # A second path to the member passes for a clone until it is written.
     with pytest.raises(MembersError, match="another path"):
@@ -90,21 +90,21 @@ async def test_a_clone_is_reported_and_erased_but_never_taken_for_the_member(tmp
 async def test_an_import_outlives_its_writers_and_keeps_the_unreadable_ranges(tmp_path):
     host, state, paths = await mirror(tmp_path)
     host.set_entry(commit := kit.entry(replace(state, unreadable=((8, 16),)), 3))
-    await host.members.write_superblocks(commit)
+    await host.members.writer.write_superblocks(commit)
     clones = [shutil.copy(path, f"{path}-clone") for path in paths]
     with pytest.raises(RequestError, match="not a clone"):
         await build(host, Verb.ADOPT, (clones[0], paths[1]), "copy", True, clone=True)
     host.set_entry(commit := kit.entry(state, 4))
-    await host.members.write_superblocks(commit)
+    await host.members.writer.write_superblocks(commit)
     for number in (1, 2):  # One writer dies before the commit, and the next one after it.
         (create,) = await build(host, Verb.ADOPT, clones, "copy", clone=True)
         assert not isinstance(
-            await host.members.write_nonces(2, create.array, create.members, True), Refusal
+            await host.members.claims.write_nonces(2, create.array, create.members, True), Refusal
         )
         host = Host(tmp_path, number)
         host.set_entry(commit)
     host.set_entry(made := kit.entry(kit.state_after(None, create)))
-    assert (await host.members.write_superblocks(made))[1] == ()
+    assert (await host.members.writer.write_superblocks(made))[1] == ()
     scans = [scan_device(path, probe=False) for path in (*paths, *clones)]
     assert [seen.array for seen in scans] == [ARRAY, ARRAY, create.array, create.array]
     assert len({seen.device for seen in scans}) == 4 and made.state.unreadable == ((8, 16),)
@@ -157,7 +157,7 @@ def test_the_resync_of_an_odd_raid10_does_not_overwrite_the_trusted_snapshot(cou
 async def test_a_release_warns_of_a_distrusted_member(tmp_path):
     host, state, _ = await mirror(tmp_path)
     host.set_entry(kit.entry(replace(state, scrub=unfinished_repair(1)), 3))
-    builder = RequestBuilder(host.members, lambda: view(*host.members.arrays()))
+    builder = RequestBuilder(host.members, lambda: view(*host.members.access.arrays()))
     (request,) = await builder.build_changes(Verb.RELEASE, verbs.ARGS[Verb.RELEASE]("p", "data"))
     assert "without raid device 0" in request.warning
 
@@ -183,7 +183,7 @@ async def test_a_stopped_array_keeps_its_only_intact_member(tmp_path, verb, wipe
     host, state, (a, b) = await mirror(tmp_path)
     shutil.copy(a, f"{a}-clone")
     host.set_entry(stop := kit.entry(kit.state_after(state, StopArray(ARRAY)), 3))
-    await host.members.write_superblocks(stop)
+    await host.members.writer.write_superblocks(stop)
     host.members.registry.forget(kit.device(0))
     assert await build(host, verb, "data", a)
     with open(b, "r+b") as file:
@@ -198,7 +198,7 @@ async def test_one_command_cannot_fail_both_intact_members_of_a_stopped_array(tm
     host, paths = Host(tmp_path), [kit.image(tmp_path, name) for name in "abc"]
     state = await host.create(kit.create_request(*paths, raid_disks=3, clean=True))
     host.set_entry(stop := kit.entry(kit.state_after(state, StopArray(ARRAY)), 3))
-    await host.members.write_superblocks(stop)
+    await host.members.writer.write_superblocks(stop)
     with open(paths[2], "r+b") as file:
         file.write(bytes(8192))
     steps = tuple(verbs.MemberStep(Verb.FAIL, path) for path in paths[:2])
@@ -220,7 +220,7 @@ def test_the_member_that_an_unfinished_repair_trusts_is_not_split_off():
 async def test_a_mirror_beside_its_clone_counts_as_intact(tmp_path):
     host, state, (a, b) = await mirror(tmp_path)
     host.set_entry(stop := kit.entry(kit.state_after(state, StopArray(ARRAY)), 3))
-    await host.members.write_superblocks(stop)
+    await host.members.writer.write_superblocks(stop)
     other = kit.Host(tmp_path, path_cache=tmp_path / "cache")
     other.entries = host.entries
     await other.members.present()
@@ -240,10 +240,10 @@ def test_a_paused_array_is_resumed_before_a_re_add():
 async def test_each_node_refuses_a_disk_that_its_md_cannot_attach(tmp_path, monkeypatch):
     host, *_ = await mirror(tmp_path)
     host.runs_array, new = True, kit.new_member(kit.image(tmp_path, "c"), 2, -1)
-    ((device, nonce),) = await host.members.write_nonces(2, ARRAY, (new,), True)
+    ((device, nonce),) = await host.members.claims.write_nonces(2, ARRAY, (new,), True)
     sizes = property(lambda reader: 8192 if reader.path == new.path else 512)
     monkeypatch.setattr("mdcluster.metadata.device.DeviceReader.block_bytes", sizes)
-    found = await host.members.prepare([DeviceClaim(device, new.path, nonce)])
+    found = await host.members.verifier.prepare([DeviceClaim(device, new.path, nonce)])
     assert "a running array cannot take it" in found.missing[0][1]
     with pytest.raises(RequestError, match="a running array cannot take it"):
         await build(host, Verb.ADD, "data", new.path, force=True)

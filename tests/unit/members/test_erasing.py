@@ -55,7 +55,7 @@ async def test_only_the_md_and_cluster_metadata_is_erased(tmp_path: Path) -> Non
     for at in places:
         patch(path, at, sb.MAGIC.to_bytes(4, "little") + bytes(range(200)))
     before = Path(path).read_bytes()
-    assert await host.members.erase(ARRAY, REMOVED_DEVICE, path, False) is None
+    assert await host.members.eraser.erase(ARRAY, REMOVED_DEVICE, path, False) is None
     seen = scan_device(path)
     assert (seen.superblock, seen.header, seen.nonce, seen.md_problem) == (None, None, None, "")
     blocks = [(at, sb.BLOCK) for at in (*places, sb.SUPER_OFFSET_BYTES)]
@@ -66,7 +66,7 @@ async def test_only_the_md_and_cluster_metadata_is_erased(tmp_path: Path) -> Non
         left[at : at + length] = bytes(length)
     assert Path(path).read_bytes() == left
     assert "writer has that superblock" in str(
-        await host.members.erase(ARRAY, REMOVED_DEVICE, path, True)
+        await host.members.eraser.erase(ARRAY, REMOVED_DEVICE, path, True)
     )
 
 
@@ -83,7 +83,7 @@ async def test_it_leaves_a_plain_device_as_mdadm_does(tmp_path: Path) -> None:
     assert mdadm("--examine", plain) == 0
     assert mdadm("--zero-superblock", plain) == 0
     os.rename(plain, tmp_path.parent / "plain.img")
-    assert await host.members.erase(ARRAY, REMOVED_DEVICE, path, False) is None
+    assert await host.members.eraser.erase(ARRAY, REMOVED_DEVICE, path, False) is None
     head = sb.SUPER_OFFSET_BYTES + sb.BLOCK
     assert (
         read_at(path, 0, head)
@@ -100,7 +100,7 @@ async def test_no_current_member_is_erased_even_with_force(tmp_path: Path) -> No
     host.set_entry(entry(state_after(state, FailMember(ARRAY, kit.device(0), "told to")), seq=4))
     for number, path in enumerate(paths):
         before = Path(path).read_bytes()
-        why = str(await host.members.erase(ARRAY, kit.device(number), path, True))
+        why = str(await host.members.eraser.erase(ARRAY, kit.device(number), path, True))
         assert "is a member of array data" in why
         assert Path(path).read_bytes() == before
 
@@ -113,25 +113,27 @@ async def test_a_member_of_another_cluster_needs_force(tmp_path: Path) -> None:
     assert isinstance(cluster.state, ClusterState)
     state = replace(cluster.state, uuid=str(UUID(int=0xC2)), name="other")
     other.set_entry(replace(cluster, state=state))
-    why = str(await other.members.erase(ARRAY, REMOVED_DEVICE, path, False))
+    why = str(await other.members.eraser.erase(ARRAY, REMOVED_DEVICE, path, False))
     assert (
         why == f"{path} belongs to cluster lab; use --force only if that cluster no longer exists"
     )
-    assert await other.members.erase(ARRAY, REMOVED_DEVICE, path, True) is None
+    assert await other.members.eraser.erase(ARRAY, REMOVED_DEVICE, path, True) is None
 
 
 async def test_a_claimed_or_cloned_disk_is_not_erased(tmp_path: Path) -> None:
     host = Host(tmp_path)
     path = await make_removed_member(host, tmp_path)
     new = kit.new_member(path, 7, -1)
-    assert not isinstance(await host.members.write_nonces(9, ARRAY, [new], True), Refusal)
-    assert "being added to" in str(await host.members.erase(ARRAY, REMOVED_DEVICE, path, True))
-    assert await host.members.drop_nonces(9) is None
+    assert not isinstance(await host.members.claims.write_nonces(9, ARRAY, [new], True), Refusal)
+    assert "being added to" in str(
+        await host.members.eraser.erase(ARRAY, REMOVED_DEVICE, path, True)
+    )
+    assert await host.members.claims.drop_nonces(9) is None
     shutil.copy(path, tmp_path / "clone")
-    why = str(await host.members.erase(ARRAY, REMOVED_DEVICE, path, False))
+    why = str(await host.members.eraser.erase(ARRAY, REMOVED_DEVICE, path, False))
     assert path in why and str(tmp_path / "clone") in why
     os.unlink(tmp_path / "clone")
-    assert await host.members.erase(ARRAY, REMOVED_DEVICE, path, False) is None
+    assert await host.members.eraser.erase(ARRAY, REMOVED_DEVICE, path, False) is None
 
 
 async def test_only_the_nonce_of_an_abandoned_claim_is_erased(tmp_path: Path) -> None:
@@ -143,8 +145,8 @@ async def test_only_the_nonce_of_an_abandoned_claim_is_erased(tmp_path: Path) ->
     for key, known in first.entries.items():
         host.entries[key] = known
     new = kit.new_member(path, 7, -1)
-    assert not isinstance(await first.members.write_nonces(9, ARRAY, [new], True), Refusal)
-    assert await host.members.erase(ARRAY, new.device, path, False) is None
+    assert not isinstance(await first.members.claims.write_nonces(9, ARRAY, [new], True), Refusal)
+    assert await host.members.eraser.erase(ARRAY, new.device, path, False) is None
     assert read_at(path, NONCE_OFFSET_BYTES, sb.BLOCK) == bytes(sb.BLOCK)
     assert read_at(path, sb.SUPER_OFFSET_BYTES, 10) == b"somebody's"
 
@@ -154,7 +156,9 @@ async def test_erasing_needs_the_write_gate_and_an_unchanged_disk(tmp_path: Path
     path = await make_removed_member(host, tmp_path)
     seen, before = scan_device(path), Path(path).read_bytes()
     host.gate.close()
-    assert "not the writer" in str(await host.members.erase(ARRAY, REMOVED_DEVICE, path, False))
+    assert "not the writer" in str(
+        await host.members.eraser.erase(ARRAY, REMOVED_DEVICE, path, False)
+    )
     with pytest.raises(WriteGateClosedError):
         erase(seen, host.gate.check)
     assert Path(path).read_bytes() == before

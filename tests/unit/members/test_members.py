@@ -35,6 +35,7 @@ from mdcluster.members import area
 from mdcluster.members.area import encode_ring_payload
 from mdcluster.members.claims import claim_disk, undo_claim, why_not_claim
 from mdcluster.members.discovery.device_scan import ExclusiveLock, scan_device
+from mdcluster.members.disks.blank_slots import is_slot_blank
 from mdcluster.members.errors import MembersError
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.members.records import ENTRY_CODEC
@@ -100,7 +101,7 @@ async def test_commits_follow_each_other_in_ring_and_superblock(
     state = await host.create(kit.create_request(*pair))
     for seq in range(4, 16, 2):
         one = replace(state, updated_s=seq)
-        written, failed = await host.members.write_superblocks(entry(one, seq))
+        written, failed = await host.members.writer.write_superblocks(entry(one, seq))
         assert (len(written), failed) == (2, ())
     ring = on_disk(pair[0]).rings[0]
     assert [r.seq for r in ring.records] == [8, 10, 12, 14]
@@ -115,10 +116,10 @@ async def test_new_versions_alone_do_not_push_changes_out_of_the_ring(
     state = await host.create(kit.create_request(*pair))
     changed = state_after(state, RemoveRunningNode(ARRAY, kit.INCARNATIONS[1]))
     for seq in range(4, 20, 2):
-        await host.members.write_superblocks(entry(changed, seq))
+        await host.members.writer.write_superblocks(entry(changed, seq))
         assert [r.seq for r in on_disk(pair[0]).rings[0].records][-2:] == [seq - 2, seq]
     again = state_after(changed, AddRunningNode(ARRAY, kit.INCARNATIONS[1]))
-    await host.members.write_superblocks(entry(again, 20))
+    await host.members.writer.write_superblocks(entry(again, 20))
     assert [r.seq for r in on_disk(pair[0]).rings[0].records] == [2, 16, 18, 20]
 
 
@@ -127,12 +128,12 @@ async def test_an_old_copy_is_not_written_or_it_would_pass_for_the_real_one(
 ) -> None:
     state = await host.create(kit.create_request(*pair, clean=True))
     old = Path(pair[1]).read_bytes()
-    await host.members.write_superblocks(entry(state, 4))
+    await host.members.writer.write_superblocks(entry(state, 4))
     Path(pair[1]).write_bytes(old)
     next_writer = Host(Path(pair[0]).parent, 1)
     next_writer.gate.open(2, 1000)
     next_writer.set_entry(entry(state, 4))
-    written, failed = await next_writer.members.write_superblocks(
+    written, failed = await next_writer.members.writer.write_superblocks(
         entry(state, 2, term=2), CommitVersion(1, 4)
     )
     assert written == (kit.device(0),)
@@ -148,9 +149,9 @@ async def test_an_old_copy_is_not_written_while_the_array_is_stopped(
     state = await host.create(kit.create_request(*pair, clean=True))
     old = Path(pair[1]).read_bytes()
     stopped = state_after(state, StopArray(ARRAY))
-    await host.members.write_superblocks(entry(stopped, 4))
+    await host.members.writer.write_superblocks(entry(stopped, 4))
     Path(pair[1]).write_bytes(old)
-    _, failed = await host.members.write_superblocks(entry(stopped, 6), CommitVersion(1, 4))
+    _, failed = await host.members.writer.write_superblocks(entry(stopped, 6), CommitVersion(1, 4))
     assert "an old copy" in failed[0][1].message
     assert Path(pair[1]).read_bytes() == old
 
@@ -163,7 +164,7 @@ async def test_nothing_is_written_to_the_disk_that_took_the_place_of_a_member(
     foreign = bytes(4096) + b"of somebody else" * 100_000
     with Path(pair[1]).open("r+b") as file:
         file.write(foreign)
-    written, failed = await host.members.write_superblocks(entry(state, 4))
+    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
     assert written == (kit.device(0),) and [device for device, _ in failed] == [kit.device(1)]
     assert Path(pair[1]).read_bytes().startswith(foreign)
 
@@ -179,21 +180,21 @@ async def test_an_old_copy_of_a_member_that_recovers_is_not_written(
         state, FailMember(ARRAY, failed_one, "EIO"), RemoveMember(ARRAY, failed_one)
     )
     host.set_entry(entry(without, 4))
-    await host.members.write_superblocks(entry(without, 4))
+    await host.members.writer.write_superblocks(entry(without, 4))
     added = AddMember(ARRAY, kit.new_member(pair[1], 2, -1))
     recovering = state_after(without, added)
-    nonces = await host.members.write_nonces(2, ARRAY, (added.member,), False)
+    nonces = await host.members.claims.write_nonces(2, ARRAY, (added.member,), False)
     assert len(nonces) == 1
-    await host.members.write_superblocks(entry(recovering, 6), CommitVersion(1, 4))
+    await host.members.writer.write_superblocks(entry(recovering, 6), CommitVersion(1, 4))
     old = Path(pair[1]).read_bytes()
     begun = state_after(recovering, BeginSync(ARRAY, SyncKind.RECOVER))
     serial = begun.last_sync_serial
     further = state_after(begun, Checkpoint(ARRAY, serial, 2048), StopArray(ARRAY))
     host.runs_array = False
-    _, failed = await host.members.write_superblocks(entry(further, 8), CommitVersion(1, 6))
+    _, failed = await host.members.writer.write_superblocks(entry(further, 8), CommitVersion(1, 6))
     assert failed == ()
     Path(pair[1]).write_bytes(old)
-    _, failed = await host.members.write_superblocks(entry(further, 10), CommitVersion(1, 8))
+    _, failed = await host.members.writer.write_superblocks(entry(further, 10), CommitVersion(1, 8))
     assert "an old copy" in failed[0][1].message
 
 
@@ -203,14 +204,14 @@ async def test_an_older_superblock_of_a_late_writer_makes_no_old_copy(
     """The rings show that the member has received newer commits than its superblock says."""
     state = await host.create(kit.create_request(*pair, clean=True))
     old = block(pair[1], SUPER_OFFSET_BYTES, BLOCK)
-    await host.members.write_superblocks(entry(state, 4))
+    await host.members.writer.write_superblocks(entry(state, 4))
     with Path(pair[1]).open("r+b") as file:
         file.seek(SUPER_OFFSET_BYTES)
         file.write(old)
     next_writer = Host(Path(pair[0]).parent, 1)
     next_writer.gate.open(2, 1000)
     next_writer.set_entry(entry(state, 4))
-    written, failed = await next_writer.members.write_superblocks(
+    written, failed = await next_writer.members.writer.write_superblocks(
         entry(state, 2, term=2), CommitVersion(1, 4)
     )
     assert (len(written), failed) == (2, ())
@@ -220,7 +221,7 @@ async def test_a_closed_write_gate_fails_no_member(host: Host, pair: tuple[str, 
     state = await host.create(kit.create_request(*pair))
     before = [block(path, 0, kit.SIZE_BYTES) for path in pair]
     host.now_ms = 1000
-    assert await host.members.write_superblocks(entry(state, 4)) == ((), ())
+    assert await host.members.writer.write_superblocks(entry(state, 4)) == ((), ())
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
 
@@ -236,7 +237,7 @@ async def test_the_write_gate_is_checked_right_before_the_superblock(
         return made
 
     monkeypatch.setattr(area, "_write_ring", lease_ends)
-    assert await host.members.write_superblocks(entry(state, 4)) == ((), ())
+    assert await host.members.writer.write_superblocks(entry(state, 4)) == ((), ())
     assert superblock(pair[0]).events == CommitVersion(1, 2).events
     assert 4 in [on_disk(path).rings[0].newest("array").seq for path in pair]
 
@@ -251,14 +252,14 @@ async def test_the_write_gate_is_checked_right_before_the_ring_record(host, pair
         return real(*args)
 
     monkeypatch.setattr(area, "_write_ring", lease_ends)
-    assert await host.members.write_superblocks(entry(state, 4)) == ((), ())
+    assert await host.members.writer.write_superblocks(entry(state, 4)) == ((), ())
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
 
 async def test_a_faulty_member_is_left_alone(host: Host, pair: tuple[str, str]) -> None:
     state = await host.create(kit.create_request(*pair, clean=True))
     state = state_after(state, FailMember(ARRAY, kit.device(1), "EIO"))
-    written, failed = await host.members.write_superblocks(entry(state, 4))
+    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
     assert (written, failed) == ((kit.device(0),), ())
     assert superblock(pair[1]).events == CommitVersion(1, 2).events
     assert superblock(pair[0]).dev_roles[1] == 0xFFFE
@@ -267,7 +268,7 @@ async def test_a_faulty_member_is_left_alone(host: Host, pair: tuple[str, str]) 
 async def test_one_missing_member_fails_alone(host: Host, pair: tuple[str, str]) -> None:
     state = await host.create(kit.create_request(*pair))
     os.unlink(pair[1])
-    written, failed = await host.members.write_superblocks(entry(state, 4))
+    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
     assert written == (kit.device(0),)
     assert [device for device, _ in failed] == [kit.device(1)]
     assert str(pair[1]) in failed[0][1].message
@@ -279,7 +280,7 @@ async def test_an_exchanged_device_is_never_written(
     state = await host.create(kit.create_request(*pair))
     other = image(tmp_path, "other")
     os.rename(other, pair[1])
-    written, failed = await host.members.write_superblocks(entry(state, 4))
+    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
     assert written == (kit.device(0),)
     assert "exchanged" in failed[0][1].message
     assert not any(block(pair[1], 0, kit.SIZE_BYTES))
@@ -294,10 +295,10 @@ async def test_a_device_given_away_is_not_taken_back(
     patch(pair[0], SUPER_OFFSET_BYTES, encode(theirs))
     patch(pair[1], SUPER_OFFSET_BYTES, bytes(BLOCK))  # mkfs may zero the superblock like this.
     before = [block(path, 0, kit.SIZE_BYTES) for path in pair]
-    assert "overwritten" in str(await host.members.probe(state, kit.device(0)))
-    assert "exchanged" in str(await host.members.clear_own_slot(state, 0))
+    assert "overwritten" in str(await host.members.writer.probe(state, kit.device(0)))
+    assert "exchanged" in str(await host.members.writer.clear_own_slot(state, 0))
     host.gate.open(2, 1000)
-    written, failed = await host.members.write_superblocks(entry(state, 2, term=2))
+    written, failed = await host.members.writer.write_superblocks(entry(state, 2, term=2))
     assert written == () and [type(why) for _, why in failed] == [Overwritten] * 2
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
@@ -309,7 +310,7 @@ async def test_a_new_writer_goes_on_with_its_own_ring(
     next_writer = Host(tmp_path, 1)
     next_writer.gate.open(2, 1000)
     next_writer.set_entry(entry(state))
-    written, failed = await next_writer.members.write_superblocks(entry(state, 2, term=2))
+    written, failed = await next_writer.members.writer.write_superblocks(entry(state, 2, term=2))
     assert (len(written), failed) == (2, ())
     seen = on_disk(pair[0])
     assert seen.all_problems == ()
@@ -324,11 +325,11 @@ async def test_an_older_commit_never_replaces_a_newer_superblock(
     later = Host(tmp_path, 1)
     later.gate.open(5, 1000)
     later.set_entry(entry(state))
-    await later.members.write_superblocks(entry(state, 2, term=5))
+    await later.members.writer.write_superblocks(entry(state, 2, term=5))
     late = Host(tmp_path)
     late.set_entry(entry(state))
     with pytest.raises(MembersError, match=r"this cluster has lost commits"):
-        await late.members.write_superblocks(entry(state, 4))
+        await late.members.writer.write_superblocks(entry(state, 4))
     assert superblock(pair[0]).events == CommitVersion(5, 2).events
 
 
@@ -337,7 +338,7 @@ async def test_a_torn_superblock_is_written_again(
 ) -> None:
     state = await host.create(kit.create_request(*pair))
     patch(pair[0], SUPER_OFFSET_BYTES + 300, b"\xff" * 64)
-    written, failed = await host.members.write_superblocks(entry(state, 4))
+    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
     assert (len(written), failed) == (2, ())
     assert on_disk(pair[0]).all_problems == ()
 
@@ -350,7 +351,9 @@ async def test_torn_superblocks_of_all_members_are_written_again_after_a_restart
         patch(path, SUPER_OFFSET_BYTES + 200, b"\xff" * 8)
     again = Host(tmp_path)
     again.set_entry(entry(state))
-    written, failed = await again.members.write_superblocks(entry(state, 4), CommitVersion(1, 2))
+    written, failed = await again.members.writer.write_superblocks(
+        entry(state, 4), CommitVersion(1, 2)
+    )
     assert (len(written), failed) == (2, ())
     assert [on_disk(path).all_problems for path in pair] == [(), ()]
 
@@ -367,7 +370,7 @@ async def test_damaged_headers_do_not_cost_the_bits_behind_them(
     again = Host(tmp_path)
     again.set_entry(entry(state))
     await again.members.registry.scan()
-    _, failed = await again.members.write_superblocks(entry(state, 4))
+    _, failed = await again.members.writer.write_superblocks(entry(state, 4))
     assert failed == ()
     assert block(pair[0], at, 16) == b"\x5a" * 16
     assert on_disk(pair[0]).all_problems == ()
@@ -381,30 +384,30 @@ async def test_no_write_hides_a_foreign_one(host, pair, part):
     at = SUPER_OFFSET_BYTES if part == "superblock" else header(pair[0]).area.offset_bytes
     patch(pair[0], at, bytes(BLOCK if part == "superblock" else 2 * BLOCK))
     before = Path(pair[0]).read_bytes()
-    written, failed = await host.members.write_superblocks(entry(state, 4))
+    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
     assert (written, [type(why) for _, why in failed]) == ((kit.device(1),), [Overwritten])
     assert Path(pair[0]).read_bytes() == before
 
 
 async def test_a_disk_that_a_former_writer_has_claimed_waits_for_it(tmp_path, host, pair):
     change = kit.create_request(*pair)
-    await host.members.write_nonces(1, ARRAY, change.members, False)
+    await host.members.claims.write_nonces(1, ARRAY, change.members, False)
     first = entry(state_after(None, change), 2, term=2)
     successor = Host(tmp_path, 1)
     successor.gate.open(2, 1000)
-    written, failed = await successor.members.write_superblocks(first, late_writes=True)
+    written, failed = await successor.members.writer.write_superblocks(first, late_writes=True)
     assert (written, [type(why) for _, why in failed]) == ((), [StillClaimed] * 2)
-    assert (await successor.members.write_superblocks(first))[1] == ()
+    assert (await successor.members.writer.write_superblocks(first))[1] == ()
 
 
 async def test_the_node_table_follows_who_runs_it(host: Host, pair: tuple[str, str]) -> None:
     state = await host.create(kit.create_request(*pair))
     state = state_after(state, RemoveRunningNode(ARRAY, kit.INCARNATIONS[1]))
-    await host.members.write_superblocks(entry(state, 4))
+    await host.members.writer.write_superblocks(entry(state, 4))
     assert [n.bitmap_slot for n in header(pair[0]).nodes] == [0, None, 2]
     assert header(pair[0]).generation == 2
     state = state_after(state, AddRunningNode(ARRAY, kit.INCARNATIONS[1]))
-    await host.members.write_superblocks(entry(state, 6))
+    await host.members.writer.write_superblocks(entry(state, 6))
     assert [n.voter_index for n in header(pair[0]).nodes] == [0, 1, 2]
     assert [n.bitmap_slot for n in header(pair[0]).nodes] == [0, 1, 2]
 
@@ -415,7 +418,7 @@ async def test_an_invalid_cluster_state_fails_no_member(host: Host, pair: tuple[
     for cluster in (ClusterState("", "lab", ()), ClusterState(str(kit.CLUSTER), "lab", ())):
         host.entries["cluster"] = replace(known, state=cluster)
         with pytest.raises(MembersError):
-            await host.members.write_superblocks(entry(state, 4))
+            await host.members.writer.write_superblocks(entry(state, 4))
     assert superblock(pair[0]).events == CommitVersion(1, 2).events
 
 
@@ -436,10 +439,10 @@ async def test_nonces_are_put_back_byte_for_byte(host: Host, pair: tuple[str, st
     patch(pair[0], NONCE_OFFSET_BYTES, b"old content" * 300)
     before = [block(path, 0, kit.SIZE_BYTES) for path in pair]
     change = kit.create_request(*pair)
-    nonces = await host.members.write_nonces(9, ARRAY, change.members, False)
+    nonces = await host.members.claims.write_nonces(9, ARRAY, change.members, False)
     assert not isinstance(nonces, Refusal) and len({value for _, value in nonces}) == 2
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] != before
-    await host.members.drop_nonces(9)
+    await host.members.claims.drop_nonces(9)
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
 
@@ -448,15 +451,17 @@ async def test_a_disk_that_another_host_uses_is_not_taken(
 ) -> None:
     """The disk may be mounted on only one host, and `--force` does not override that."""
     change = kit.create_request(*pair)
-    nonces = await host.members.write_nonces(9, ARRAY, change.members, True)
+    nonces = await host.members.claims.write_nonces(9, ARRAY, change.members, True)
     claims = [DeviceClaim(device, "", value) for device, value in nonces]
 
     def busy(path: str) -> ExclusiveLock:
         raise MembersError(f"{path}: Device or resource busy")
 
     monkeypatch.setattr("mdcluster.members.disks.verifying.lock_exclusive", busy)
-    assert (await host.members.prepare(claims)).missing == ()  # This host wrote the nonces.
-    missing = (await Host(tmp_path, 1).members.prepare(claims)).missing
+    assert (
+        await host.members.verifier.prepare(claims)
+    ).missing == ()  # This host wrote the nonces.
+    missing = (await Host(tmp_path, 1).members.verifier.prepare(claims)).missing
     assert [device for device, _ in missing] == [kit.device(0), kit.device(1)]
     assert "busy" in missing[0][1]
 
@@ -466,12 +471,14 @@ async def test_a_former_writers_claim_does_not_block_a_new_one(
 ) -> None:
     """The next writer has claimed the disks anew, so this node's old claim must not block that."""
     change = kit.create_request(*pair)
-    assert not isinstance(await host.members.write_nonces(9, ARRAY, change.members, False), Refusal)
+    assert not isinstance(
+        await host.members.claims.write_nonces(9, ARRAY, change.members, False), Refusal
+    )
     host.now_ms = 1000  # The writer's lease ends.
-    assert await host.members.write_superblocks(entry(state_after(None, change))) == ((), ())
-    nonces = await Host(tmp_path, 1).members.write_nonces(9, ARRAY, change.members, False)
+    assert await host.members.writer.write_superblocks(entry(state_after(None, change))) == ((), ())
+    nonces = await Host(tmp_path, 1).members.claims.write_nonces(9, ARRAY, change.members, False)
     claims = [DeviceClaim(device, "", value) for device, value in nonces]
-    assert (await host.members.prepare(claims)).missing == ()
+    assert (await host.members.verifier.prepare(claims)).missing == ()
 
 
 async def test_nothing_is_put_back_over_a_committed_member(
@@ -479,7 +486,7 @@ async def test_nothing_is_put_back_over_a_committed_member(
 ) -> None:
     await host.create(kit.create_request(*pair))
     before = block(pair[0], 0, kit.SIZE_BYTES)
-    await host.members.drop_nonces(1)
+    await host.members.claims.drop_nonces(1)
     assert block(pair[0], 0, kit.SIZE_BYTES) == before
 
 
@@ -491,24 +498,26 @@ async def test_a_re_add_requires_the_same_disk(
     state = await host.create(kit.create_request(*pair))
     host.set_entry(entry(state_after(state, FailMember(ARRAY, kit.device(1), "told to")), seq=4))
     member = kit.new_member(pair[1], 1, 1)
-    assert not isinstance(await host.members.write_nonces(3, ARRAY, [member], False), Refusal)
-    await host.members.drop_nonces(3)
+    assert not isinstance(
+        await host.members.claims.write_nonces(3, ARRAY, [member], False), Refusal
+    )
+    await host.members.claims.drop_nonces(3)
     blank = image(tmp_path, "blank")
     other = kit.new_member(blank, 1, 1)
     for again in (other, kit.new_member(pair[0], 1, 1)):
-        nonces = await host.members.write_nonces(4, ARRAY, [again], True)
+        nonces = await host.members.claims.write_nonces(4, ARRAY, [again], True)
         claim = DeviceClaim(again.device, again.path, dict(nonces)[again.device])
-        assert (await host.members.prepare([claim])).missing == ()
-        ((_, why),) = (await host.members.prepare([claim], named=True)).missing
+        assert (await host.members.verifier.prepare([claim])).missing == ()
+        ((_, why),) = (await host.members.verifier.prepare([claim], named=True)).missing
         assert f"{again.path} is a different disk on the writer, known as {pair[1]}" in why
-        await host.members.drop_nonces(4)
+        await host.members.claims.drop_nonces(4)
     patch(pair[1], SUPER_OFFSET_BYTES, bytes(BLOCK))
-    problem = str(await host.members.write_nonces(5, ARRAY, [member], True))
+    problem = str(await host.members.claims.write_nonces(5, ARRAY, [member], True))
     assert "wiped or exchanged" in problem
 
 
 async def refusal(host: Host, *paths: str, force: bool = False) -> str:
-    nonces = await host.members.write_nonces(
+    nonces = await host.members.claims.write_nonces(
         3, ArrayId(str(UUID(int=9))), kit.create_request(*paths).members, force
     )
     assert isinstance(nonces, Refusal)
@@ -536,14 +545,16 @@ OTHER = ArrayId(str(UUID(int=9)))
 async def test_two_changes_do_not_take_one_device(host: Host, pair: tuple[str, str]) -> None:
     """The second claim fails during the first, after it, and once the first is committed."""
     change = kit.create_request(*pair)
-    calls = (host.members.write_nonces(op, OTHER, change.members, False) for op in (1, 2))
+    calls = (host.members.claims.write_nonces(op, OTHER, change.members, False) for op in (1, 2))
     answers = await asyncio.gather(*calls)
     assert sorted(isinstance(one, Refusal) for one in answers) == [False, True]
     assert "Device or resource busy" in await refusal(host, *pair)
-    await host.members.drop_nonces(1)
-    await host.members.drop_nonces(2)
+    await host.members.claims.drop_nonces(1)
+    await host.members.claims.drop_nonces(2)
 
-    assert not isinstance(await host.members.write_nonces(1, ARRAY, change.members, False), Refusal)
+    assert not isinstance(
+        await host.members.claims.write_nonces(1, ARRAY, change.members, False), Refusal
+    )
     host.set_entry(entry(state_after(None, change, runners=kit.INCARNATIONS)))
     assert "is a member of array data" in await refusal(host, *pair, force=True)
 
@@ -551,7 +562,9 @@ async def test_two_changes_do_not_take_one_device(host: Host, pair: tuple[str, s
 async def interrupted_creation(host: Host, *paths: str) -> Entry:
     """Return the entry of a creation whose hosts all died before they wrote any superblock."""
     change = kit.create_request(*paths)
-    assert not isinstance(await host.members.write_nonces(1, ARRAY, change.members, True), Refusal)
+    assert not isinstance(
+        await host.members.claims.write_nonces(1, ARRAY, change.members, True), Refusal
+    )
     return entry(state_after(None, change, runners=kit.INCARNATIONS))
 
 
@@ -563,7 +576,7 @@ async def test_a_creation_cut_short_by_a_power_cut_is_completed(
     made = await interrupted_creation(host, *pair)
     again = Host(tmp_path, 1)
     again.set_entry(made)
-    written, failed = await again.members.write_superblocks(made)
+    written, failed = await again.members.writer.write_superblocks(made)
     assert (len(written), failed) == (2, ())
     assert [on_disk(path).all_problems for path in pair] == [(), ()]
     assert not any(block(pair[0], NONCE_OFFSET_BYTES))
@@ -579,9 +592,9 @@ async def test_an_interrupted_creation_skips_a_reused_device(
     again = Host(tmp_path, 1)
     again.set_entry(made)
     for asked in (host, again):  # Only `host` remembers the device's path.
-        written, failed = await asked.members.write_superblocks(made)
+        written, failed = await asked.members.writer.write_superblocks(made)
         assert written == (kit.device(0),) and len(failed) == 1
-    found = await again.members.prepare([DeviceClaim(kit.device(1), "", b"")])
+    found = await again.members.verifier.prepare([DeviceClaim(kit.device(1), "", b"")])
     assert "since been used for something else" in found.missing[0][1]
     assert Path(pair[1]).read_bytes() == before
 
@@ -593,7 +606,7 @@ async def test_an_interrupted_creation_skips_a_cloned_device(
     shutil.copyfile(pair[1], tmp_path / "copy")
     again = Host(tmp_path, 1)
     again.set_entry(made)
-    written, _ = await again.members.write_superblocks(made)
+    written, _ = await again.members.writer.write_superblocks(made)
     assert written == (kit.device(0),)
 
 
@@ -603,11 +616,11 @@ async def test_an_image_from_before_the_first_superblock_is_an_old_copy(
     made = await interrupted_creation(host, *pair)
     marked = Path(pair[1]).read_bytes()
     host.set_entry(made)
-    await host.members.write_superblocks(made)
+    await host.members.writer.write_superblocks(made)
     Path(pair[1]).write_bytes(marked)
     again = Host(tmp_path, 1)
     again.set_entry(made)
-    written, failed = await again.members.write_superblocks(made, made.version)
+    written, failed = await again.members.writer.write_superblocks(made, made.version)
     assert written == (kit.device(0),) and "an old copy" in failed[0][1].message
 
 
@@ -651,7 +664,7 @@ async def test_devices_in_use_by_others_need_force(
     patch(pair[0], 1080, b"\x53\xef")
     assert "appears to contain an ext2fs file system" in await refusal(host, *pair)
     members = kit.create_request(*pair).members
-    nonces = await host.members.write_nonces(4, ARRAY, members, True)
+    nonces = await host.members.claims.write_nonces(4, ARRAY, members, True)
     assert not isinstance(nonces, Refusal) and len(nonces) == 2
 
 
@@ -659,7 +672,7 @@ async def test_a_disk_with_newer_data_needs_force(host: Host, pair: tuple[str, s
     """The array was adopted from its failed member, so the good member may hold newer data."""
     state = await host.create(kit.create_request(*pair, clean=True))
     failed = state_after(state, FailMember(ARRAY, kit.device(1), "EIO"))
-    await host.members.write_superblocks(entry(failed, 4))
+    await host.members.writer.write_superblocks(entry(failed, 4))
     for number, why in ((0, "it may have newer data"), (1, "")):
         left = replace(state, members=(state.members[1 - number],))
         new = replace(kit.new_member(pair[number], number, -1), device=kit.device(7))
@@ -681,11 +694,11 @@ async def test_a_new_member_with_larger_blocks_needs_force(
     new = kit.new_member(image(tmp_path, "c"), 2, -1)
     sizes = property(lambda reader: 4096 if reader.path == new.path else 512)
     monkeypatch.setattr("mdcluster.metadata.device.DeviceReader.block_bytes", sizes)
-    assert "a running array" in str(await host.members.write_nonces(2, ARRAY, (new,), True))
+    assert "a running array" in str(await host.members.claims.write_nonces(2, ARRAY, (new,), True))
     host.set_entry(kit.entry(replace(state, running=())))
-    problem = str(await host.members.write_nonces(2, ARRAY, (new,), False))
+    problem = str(await host.members.claims.write_nonces(2, ARRAY, (new,), False))
     assert "has blocks of 4096 bytes, but the array has 512" in problem
-    assert not isinstance(await host.members.write_nonces(2, ARRAY, (new,), True), Refusal)
+    assert not isinstance(await host.members.claims.write_nonces(2, ARRAY, (new,), True), Refusal)
 
 
 async def test_a_raid_member_needs_force_and_one_of_ours_is_refused_even_so(
@@ -712,9 +725,9 @@ async def test_a_new_member_of_a_running_array(
     state = await host.create(kit.create_request(*pair, clean=True))
     third = image(tmp_path, "c")
     new = kit.new_member(third, 2, -1)
-    assert not isinstance(await host.members.write_nonces(2, ARRAY, (new,), False), Refusal)
+    assert not isinstance(await host.members.claims.write_nonces(2, ARRAY, (new,), False), Refusal)
     state = state_after(state, AddMember(ARRAY, new))
-    written, failed = await host.members.write_superblocks(entry(state, 4))
+    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
     assert (len(written), failed) == (3, ())
     assert on_disk(third).all_problems == () and superblock(third).role == 0xFFFF
 
@@ -724,7 +737,7 @@ async def test_a_new_member_of_a_running_array(
 
 async def claims_of(host: Host, *paths: str) -> list[DeviceClaim]:
     members = kit.create_request(*paths).members
-    nonces = await host.members.write_nonces(1, ARRAY, members, False)
+    nonces = await host.members.claims.write_nonces(1, ARRAY, members, False)
     assert not isinstance(nonces, Refusal)
     named = {member.device: member.path for member in members}
     return [DeviceClaim(device, named[device], value) for device, value in nonces]
@@ -735,7 +748,7 @@ async def test_other_nodes_find_devices_under_other_names(
 ) -> None:
     claims = await claims_of(host, *pair)
     os.rename(pair[0], tmp_path / "moved")
-    proved = await Host(tmp_path, 1).members.prepare(claims)
+    proved = await Host(tmp_path, 1).members.verifier.prepare(claims)
     assert proved.problem is None and proved.missing == ()
     assert proved.found == ((kit.device(0), ZERO_VERSION), (kit.device(1), ZERO_VERSION))
 
@@ -746,11 +759,11 @@ async def test_a_clone_and_a_wrong_path_are_found(
     claims = await claims_of(host, *pair)
     other = Host(tmp_path, 1)
     os.unlink(pair[1])
-    proved = await other.members.prepare(claims)
+    proved = await other.members.verifier.prepare(claims)
     assert [device for device, _ in proved.missing] == [kit.device(1)]
     assert "No such file" in proved.missing[0][1] or "nonce" in proved.missing[0][1]
     (tmp_path / "clone").write_bytes(Path(pair[0]).read_bytes())
-    proved = await other.members.prepare(claims)
+    proved = await other.members.verifier.prepare(claims)
     assert "clone" in str(proved.problem) and pair[0] in str(proved.problem)
 
 
@@ -760,13 +773,13 @@ async def test_known_devices_show_their_version(
     state = await host.create(kit.create_request(*pair))
     other = Host(tmp_path, 1)
     claims = [DeviceClaim(m.device, "", b"") for m in state.members]
-    proved = await other.members.prepare(claims)
+    proved = await other.members.verifier.prepare(claims)
     assert proved.found == tuple((m.device, CommitVersion(1, 2)) for m in state.members)
-    assert await other.members.paths_of(state) == dict(
+    assert await other.members.verifier.paths_of(state) == dict(
         zip((m.device for m in state.members), pair, strict=True)
     )
     (tmp_path / "clone").write_bytes(Path(pair[0]).read_bytes())
-    proved = await other.members.prepare(claims)
+    proved = await other.members.verifier.prepare(claims)
     assert "the UUID" in str(proved.problem) and "clone" in str(proved.problem)
 
 
@@ -776,7 +789,7 @@ async def test_a_member_that_comes_back_shows_its_newest_commit(
     """The newest commit counts even if a former writer's late write restored an old superblock."""
     state = await host.create(kit.create_request(*pair, clean=True))
     old = block(pair[1], SUPER_OFFSET_BYTES)
-    await host.members.write_superblocks(entry(state, 4))
+    await host.members.writer.write_superblocks(entry(state, 4))
     failed = apply_change(
         state, FailMember(ARRAY, kit.device(1), "EIO"), others=(), on_members=CommitVersion(1, 4)
     )
@@ -784,9 +797,9 @@ async def test_a_member_that_comes_back_shows_its_newest_commit(
     host.set_entry(entry(failed, 6))
     patch(pair[1], SUPER_OFFSET_BYTES, old)
     back = kit.new_member(pair[1], 1, -1)
-    nonces = await host.members.write_nonces(2, ARRAY, (back,), False)
+    nonces = await host.members.claims.write_nonces(2, ARRAY, (back,), False)
     claims = [DeviceClaim(device, pair[1], value) for device, value in nonces]
-    proved = await host.members.prepare(claims)
+    proved = await host.members.verifier.prepare(claims)
     assert proved.found == ((kit.device(1), CommitVersion(1, 4)),)
 
 
@@ -797,8 +810,8 @@ async def test_a_late_prepare_after_the_commit_loses_no_member(
     claims = await claims_of(host, *pair)
     state = state_after(None, kit.create_request(*pair), runners=kit.INCARNATIONS)
     host.set_entry(entry(state))
-    assert await host.members.write_superblocks(entry(state)) != ((), ())
-    assert len((await host.members.prepare(claims)).missing) == 2
+    assert await host.members.writer.write_superblocks(entry(state)) != ((), ())
+    assert len((await host.members.verifier.prepare(claims)).missing) == 2
     assert [host.members.registry.path_of(kit.device(n)) for n in range(2)] == list(pair)
 
 
@@ -810,7 +823,7 @@ async def test_versions_of_another_cluster_do_not_count(
     known = other.entries["cluster"]
     cluster = ClusterState(str(UUID(int=0xBAD)), "else", ())
     other.entries["cluster"] = replace(known, state=cluster)
-    proved = await other.members.prepare([DeviceClaim(state.members[0].device, "", b"")])
+    proved = await other.members.verifier.prepare([DeviceClaim(state.members[0].device, "", b"")])
     assert proved.found == () and "belongs to cluster lab" in proved.missing[0][1]
 
 
@@ -823,28 +836,28 @@ async def test_slots_are_zeroed_one_at_a_time(host: Host, pair: tuple[str, str])
     for path in pair:
         for at in offsets:
             patch(path, at, b"\xff" * 64)
-    assert await host.members.zero_slot(state, 1) is None
+    assert await host.members.writer.zero_slot(state, 1) is None
     for path in pair:
         assert [any(block(path, at)) for at in offsets] == [True, False, True]
     host.gate.close()
-    assert "not the writer" in str(await host.members.zero_slot(state, 2))
+    assert "not the writer" in str(await host.members.writer.zero_slot(state, 2))
     assert any(block(pair[0], offsets[2]))
-    assert await host.members.clear_own_slot(state, 2) is None
+    assert await host.members.writer.clear_own_slot(state, 2) is None
     assert not any(block(pair[0], offsets[2]))
 
 
 async def test_a_slot_is_blank_only_if_every_member_in_use_shows_that(host, pair):
     state = await host.create(kit.create_request(*pair))
-    assert not await host.members.is_slot_blank(state, 1), "the disks could be clones"
+    assert not await is_slot_blank(host.members.access, state, 1), "the disks could be clones"
     host.runs_array = True
     at = slot_offset_sectors(state, 1) * SECTOR
     last = (state.size_sectors - 1) // state.bitmap_chunk_sectors
     patch(pair[1], at, (2 << last).to_bytes(4096, "little"))
-    assert await host.members.is_slot_blank(state, 1), "that bit is beyond the array"
+    assert await is_slot_blank(host.members.access, state, 1), "that bit is beyond the array"
     patch(pair[1], at, (1 << last).to_bytes(4096, "little"))
-    assert not await host.members.is_slot_blank(state, 1)
+    assert not await is_slot_blank(host.members.access, state, 1)
     patch(pair[1], 0, bytes(at + 4096))
-    assert not await host.members.is_slot_blank(state, 1), "the disk was erased"
+    assert not await is_slot_blank(host.members.access, state, 1), "the disk was erased"
 
 
 async def test_a_slot_that_does_not_exist(host: Host, pair: tuple[str, str]) -> None:
@@ -857,12 +870,12 @@ async def test_a_probe_changes_no_byte(tmp_path: Path, host: Host, pair: tuple[s
     state = await host.create(kit.create_request(*pair))
     other = Host(tmp_path, 1)
     before = block(pair[0], 0, kit.SIZE_BYTES)
-    assert await host.members.probe(state, kit.device(0)) is None
-    assert await other.members.probe(state, kit.device(0)) is None
+    assert await host.members.writer.probe(state, kit.device(0)) is None
+    assert await other.members.writer.probe(state, kit.device(0)) is None
     assert block(pair[0], 0, kit.SIZE_BYTES) == before
     os.unlink(pair[1])
-    assert str(pair[1]) in str(await host.members.probe(state, kit.device(1)))
-    assert "found on this node" in str(await host.members.probe(state, kit.device(7)))
+    assert str(pair[1]) in str(await host.members.writer.probe(state, kit.device(1)))
+    assert "found on this node" in str(await host.members.writer.probe(state, kit.device(7)))
 
 
 async def test_a_hanging_device_delays_only_itself(
@@ -880,7 +893,7 @@ async def test_a_hanging_device_delays_only_itself(
 
     monkeypatch.setattr(area, "write_member", hang)
     try:
-        writing = asyncio.create_task(host.members.write_superblocks(entry(state, 4)))
+        writing = asyncio.create_task(host.members.writer.write_superblocks(entry(state, 4)))
         await wait_until(lambda: begun == set(pair) and host.members.workers.running_calls == 1)
         with monkeypatch.context() as patch:  # A device's deadline has a clock of its own.
             later = SimpleNamespace(monotonic=lambda: time.monotonic() + LIMIT_S)
@@ -889,12 +902,12 @@ async def test_a_hanging_device_delays_only_itself(
             written, failed = await writing
         assert written == (kit.device(0),)
         assert f"no answer within {LIMIT_MS} ms" in failed[0][1].message
-        written, failed = await host.members.write_superblocks(entry(state, 6))
+        written, failed = await host.members.writer.write_superblocks(entry(state, 6))
         assert written == (kit.device(0),) and host.members.workers.running_calls == 1
     finally:
         go.set()
         await host.members.workers.wait_idle()
-    written, failed = await host.members.write_superblocks(entry(state, 8))
+    written, failed = await host.members.writer.write_superblocks(entry(state, 8))
     assert (len(written), failed) == (2, ())
 
 
@@ -902,9 +915,9 @@ async def test_the_header_follows_the_size(host: Host, pair: tuple[str, str]) ->
     state = replace(await host.create(kit.create_request(*pair, clean=True)), running=(), slots=())
     small = replace(state, size_sectors=2048)
     grown = state_after(small, SetSize(ARRAY, 4096))
-    await host.members.write_superblocks(entry(small, 4))
+    await host.members.writer.write_superblocks(entry(small, 4))
     assert [header(path).bitmap_covered_sectors for path in pair] == [2048, 2048]
-    await host.members.write_superblocks(entry(grown, 6))
+    await host.members.writer.write_superblocks(entry(grown, 6))
     for path in pair:
         assert header(path).bitmap_covered_sectors == 4096
         found = on_disk(path)

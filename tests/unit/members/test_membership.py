@@ -41,7 +41,7 @@ class Pair:
         await self.owner.create(create)
         self.state = kit.state_after(None, create, runners=kit.INCARNATIONS[1:2])
         self.owner.runs_array = True
-        self.owner.members.note_attached(ARRAY)
+        self.owner.members.membership.note_attached(ARRAY)
         assert await self.commit(self.owner, self.state, 3) == {}
         self.member, self.clone = self.dev / "a", Path(shutil.copy(self.luns / "a", self.dev / "s"))
         (self.dev / "b").symlink_to(self.luns / "b")
@@ -58,15 +58,15 @@ class Pair:
     async def call(self, node, _method, argument, _deadline_s):
         if not self.is_connected or node != kit.NODES[1]:
             raise MdclusterError("its daemon is not connected")
-        return await self.owner.members.mark_member(kit.NODES[0], argument)
+        return await self.owner.members.membership.mark_member(kit.NODES[0], argument)
 
     async def commit(self, host, state, seq=4):
         host.set_entry(entry := kit.entry(state, seq))
-        _, failed = await host.members.write_superblocks(entry)
+        _, failed = await host.members.writer.write_superblocks(entry)
         return {device: type(verdict) for device, verdict in failed}
 
     async def erase(self, path):
-        return await self.writer.members.erase(ARRAY, at_path_only(DEVICE), str(path), True)
+        return await self.writer.members.eraser.erase(ARRAY, at_path_only(DEVICE), str(path), True)
 
 
 @pytest.fixture
@@ -81,7 +81,9 @@ async def test_the_member_is_not_taken_for_the_clone_after_an_outage(pair):
     pair.is_connected = False
     for path in (member, clone):
         assert "has said which disk" in str(await pair.erase(path))
-        problem = str(await disks.write_nonces(2, ARRAY, [kit.new_member(path, 2, -1)], True))
+        problem = str(
+            await disks.claims.write_nonces(2, ARRAY, [kit.new_member(path, 2, -1)], True)
+        )
         assert "has said which disk" in problem
     pair.is_connected = True
     assert "is a member" in str(await pair.erase(member))
@@ -97,12 +99,12 @@ async def test_nothing_is_written_to_a_clone_and_the_member_is_found_again(pair,
         file.seek(area_layout(pair.state).slot_offset_bytes(5))
         file.write(b"bits")
     before = pair.clone.read_bytes()
-    found = await pair.writer.members.prepare([DeviceClaim(DEVICE, "", b"")])
+    found = await pair.writer.members.verifier.prepare([DeviceClaim(DEVICE, "", b"")])
     assert "is a clone" in dict(found.missing)[DEVICE]
     if restarts:
         pair.restart_writer()
-    assert "is a clone" in str(await pair.writer.members.zero_slot(pair.state, 5))
-    assert "is a clone" in str(await pair.writer.members.probe(pair.state, DEVICE))
+    assert "is a clone" in str(await pair.writer.members.writer.zero_slot(pair.state, 5))
+    assert "is a clone" in str(await pair.writer.members.writer.probe(pair.state, DEVICE))
     assert await pair.commit(pair.writer, pair.state) == {DEVICE: OnlyClone}
     pair.restore_path()
     await pair.writer.members.present()
@@ -113,7 +115,7 @@ async def test_nothing_is_written_to_a_clone_and_the_member_is_found_again(pair,
 async def test_a_spares_clone_gets_no_commit_and_is_not_opened(pair):
     spare = replace(pair.state.member(DEVICE), role=-1, state=MemberState.SPARE)
     assert await pair.commit(pair.writer, pair.state.with_member(spare)) == {DEVICE: OnlyClone}
-    found = await pair.writer.members.prepare([DeviceClaim(DEVICE, "", b"")])
+    found = await pair.writer.members.verifier.prepare([DeviceClaim(DEVICE, "", b"")])
     assert "is a clone" in dict(found.missing)[DEVICE]
 
 
@@ -127,7 +129,7 @@ async def test_the_owner_answers_until_its_disks_record_the_stop(pair):
 
 
 async def test_without_the_owner_commits_reach_all_disks_but_known_clones(pair):
-    assert "is a clone" in str(await pair.writer.members.probe(pair.state, DEVICE))
+    assert "is a clone" in str(await pair.writer.members.writer.probe(pair.state, DEVICE))
     pair.is_connected = False
     assert await pair.commit(pair.writer, pair.state) == {DEVICE: OnlyClone}
 
@@ -135,7 +137,7 @@ async def test_without_the_owner_commits_reach_all_disks_but_known_clones(pair):
 async def test_another_disk_gets_no_commit_while_the_owner_may_yet_answer(pair):
     pair.restore_path()
     hidden = pair.clone.rename(pair.dev.parent / "unmapped")
-    assert await pair.writer.members.probe(pair.state, DEVICE) is None
+    assert await pair.writer.members.writer.probe(pair.state, DEVICE) is None
     hidden.replace(pair.member)
     pair.owner.members.registry.forget(DEVICE)
     assert await pair.commit(pair.writer, pair.state) == {DEVICE: Unreachable}
@@ -180,8 +182,10 @@ async def test_a_clone_from_before_the_failure_is_not_re_added(pair, is_older, i
     await disks.present()
     pair.owner.runs_array = False
     (pair.luns / "a").unlink()
-    ((_, nonce),) = await disks.write_nonces(2, ARRAY, [kit.new_member(str(clone), 0, -1)], False)
-    found = await disks.prepare([DeviceClaim(DEVICE, "", nonce)])
+    ((_, nonce),) = await disks.claims.write_nonces(
+        2, ARRAY, [kit.new_member(str(clone), 0, -1)], False
+    )
+    found = await disks.verifier.prepare([DeviceClaim(DEVICE, "", nonce)])
     assert ["is a clone" in why for _, why in found.missing] == [True] * is_older
 
 
@@ -200,11 +204,11 @@ async def test_no_mark_is_written_where_it_could_destroy_something(pair, monkeyp
         with path.open("r+b") as file:
             file.write(bytes(8192))
     elif event == "exiting":
-        disks.stop_marking()
+        disks.membership.stop_marking()
     else:
         monkeypatch.setattr(membership, "boottime_ms", iter([0, 3_600_000]).__next__)
     before = path.read_bytes()
-    assert await disks.mark_member(kit.NODES[0], f"{ARRAY} {DEVICE}") is None
+    assert await disks.membership.mark_member(kit.NODES[0], f"{ARRAY} {DEVICE}") is None
     assert path.read_bytes() == before
 
 
@@ -217,11 +221,11 @@ async def test_an_owner_whose_storage_hangs_is_not_awaited_for_each_member(pair,
     pair.call = time_out
     pair.restart_writer()
     monkeypatch.setattr(membership, "boottime_ms", lambda: sum(waits_ms))
-    probes = (pair.writer.members.probe(pair.state, kit.device(1)) for _ in range(10))
+    probes = (pair.writer.members.writer.probe(pair.state, kit.device(1)) for _ in range(10))
     assert set(await asyncio.gather(*probes)) == {None}
     assert len(waits_ms) == membership.TIMEOUTS_MAX
     waits_ms[:] = [3_600_000]
-    await pair.writer.members.probe(pair.state, kit.device(1))
+    await pair.writer.members.writer.probe(pair.state, kit.device(1))
     assert len(waits_ms) == 2
 
 
@@ -269,7 +273,7 @@ async def test_the_forecast_finds_a_readable_member_that_a_start_could_not_use(p
 
     with monkeypatch.context() as patch:
         patch.setattr("mdcluster.members.discovery.registry.candidate_paths", without_member)
-        assert (await pair.writer.members.prepare([DeviceClaim(DEVICE, "", b"")])).missing
+        assert (await pair.writer.members.verifier.prepare([DeviceClaim(DEVICE, "", b"")])).missing
         assert await flaws() == [Flaw.UNREACHABLE]
     assert await flaws() == []
 

@@ -193,6 +193,7 @@ class FakeMembers:
 
     def __init__(self) -> None:
         self.cleared: list[int] = []
+        self.membership = self.verifier = self.writer = self
 
     async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
         return {}

@@ -24,12 +24,12 @@ def test_partitions_and_volumes_share_their_disk_but_members_of_one_array_do_not
 
 async def test_a_disk_that_was_renamed_below_its_path_is_found_to_be_shared(monkeypatch):
     first, second = (Mock(uuid=n, members=[Mock(device=n)]) for n in "12")
-    disks, reports = Mock(paths={"1": "map1", "2": "map2"}), []
-    disks.arrays.return_value, below = [first], [Path("sda")]
+    disks, reports = Mock(registry=Mock(paths={"1": "map1", "2": "map2"})), []
+    disks.access.arrays.return_value, below = [first], [Path("sda")]
 
     async def two_polls(*_, **__):
         yield
-        disks.arrays.return_value, below[0] = [first, second], Path("sdb")
+        disks.access.arrays.return_value, below[0] = [first, second], Path("sdb")
         yield
 
     monkeypatch.setattr(shared_disks, "every", two_polls)

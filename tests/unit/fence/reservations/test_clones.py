@@ -66,7 +66,7 @@ class Site:
 
     async def commit(self, seq):
         self.owner.set_entry(entry := kit.entry(self.state, seq))
-        await self.owner.members.write_superblocks(entry)
+        await self.owner.members.writer.write_superblocks(entry)
         self.on_members = entry.version
 
     def map(self, name):

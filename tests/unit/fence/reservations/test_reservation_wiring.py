@@ -66,7 +66,7 @@ async def test_a_reboot_during_an_attempt_or_a_clone_prevents_the_preemption(
     driver, registry = SimpleNamespace(in_use={}), SimpleNamespace(find=find, disks_in_use=dict)
     users = AsyncMock(side_effect=MembersError("a clone") if event == "clone" else None)
     users.return_value = (old_boot.node,)
-    disks = SimpleNamespace(registry=registry, expected_users=users)
+    disks = SimpleNamespace(registry=registry, membership=SimpleNamespace(expected_users=users))
     async with AsyncExitStack() as owned:
         chain, _ = await fencing.start_fencing(
             owned, settings, writer, driver, registry, lambda _: None, lambda _: (), disks

@@ -292,7 +292,7 @@ async def test_a_clone_that_turns_up_later_is_not_taken_for_the_member(tmp_path:
     clone = tmp_path / "0-clone"
     clone.write_bytes(Path(a).read_bytes())
     await host.members.registry.scan()
-    written, failed = await host.members.write_superblocks(kit.entry(state, 4))
+    written, failed = await host.members.writer.write_superblocks(kit.entry(state, 4))
     assert (len(written), failed) == (2, ())
     assert [kit.on_disk(str(path)).newest_version for path in (a, clone)] == [(1, 4), (1, 2)]
 
@@ -306,12 +306,12 @@ async def test_a_clone_is_not_used_after_a_write_to_the_member_failed(tmp_path: 
     clone.write_bytes(Path(a).read_bytes())
     os.rename(a, away)
     for seq in (4, 6):
-        written, failed = await host.members.write_superblocks(kit.entry(state, seq))
+        written, failed = await host.members.writer.write_superblocks(kit.entry(state, seq))
         assert (written, failed[0][0]) == ((kit.device(1),), kit.device(0))
     assert kit.on_disk(str(clone)).newest_version == (1, 2)
     os.rename(away, a)
     await host.members.registry.scan()
-    written, failed = await host.members.write_superblocks(kit.entry(state, 8))
+    written, failed = await host.members.writer.write_superblocks(kit.entry(state, 8))
     assert (len(written), failed) == (2, ())
     assert [kit.on_disk(str(path)).newest_version for path in (a, clone)] == [(1, 8), (1, 2)]
 

@@ -118,9 +118,11 @@ async def test_a_disk_is_not_skipped_as_the_member_that_it_no_longer_is(host, tm
 async def test_a_nonce_is_found_on_a_disk_that_was_another_member_at_the_last_look(host, tmp_path):
     (tmp_path / "far").mkdir()
     writer, path = Host(tmp_path / "far", 1), image(tmp_path / "far", "disk")
-    nonces = await writer.members.write_nonces(1, kit.ARRAY, [kit.new_member(path, 5, 0)], False)
+    nonces = await writer.members.claims.write_nonces(
+        1, kit.ARRAY, [kit.new_member(path, 5, 0)], False
+    )
     shutil.copyfile(path, tmp_path / "b")
-    found = await host.members.prepare([DeviceClaim(device(5), "", nonces[0][1])])
+    found = await host.members.verifier.prepare([DeviceClaim(device(5), "", nonces[0][1])])
     assert [*dict(found.found)] == [device(5)]
     assert host.members.registry.path_of(device(5)) == f"{tmp_path}/b"
 
@@ -143,5 +145,5 @@ async def test_only_an_automatic_re_add_relies_on_a_recent_scan(
     monkeypatch.setattr(registry_module, "_RECENT_SCAN_MS", float("inf") if is_recent else 0)
     os.rename(tmp_path / "a", tmp_path / "moved")
     member = kit.new_member(f"{tmp_path}/a" if is_named else "", 0, 0)
-    found = await host.members._claims._with_local_path(member)
+    found = await host.members.claims._with_local_path(member)
     assert found.path.endswith("moved") == (is_named or not is_recent)

@@ -67,7 +67,7 @@ from mdcluster.md.results import (
     MemberStatus,
     SyncStep,
 )
-from mdcluster.members.disks.member_disks import FoundDevices
+from mdcluster.members.disks.verifying import FoundDevices
 from mdcluster.runtime.effects.array_records import UNCLEAN_STOP_MESSAGE
 from mdcluster.runtime.effects.executor import Executor
 from mdcluster.scheduling.workers import IoTimeoutError
@@ -156,6 +156,7 @@ class FakeMembers:
 
     def __init__(self) -> None:
         self.error: Exception | None = None
+        self.access = self.claims = self.verifier = self.writer = self.eraser = self
 
     async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool) -> FoundDevices:
         if self.error is not None:

@@ -24,7 +24,7 @@ async def test_a_snapshot_is_polled_and_its_reads_fail_once_it_is_overwritten():
     device = state.members[1].device
     state = replace(state, snapshot=Snapshot("snap", "snap", device, 1, 0, ready=True))
     driver, queues = Mock(in_use_by=lambda _: {device: (0, 1)}, fail=AsyncMock()), WorkQueues(None)
-    watch = SnapshotWatch(driver, Mock(arrays=lambda: [state]), {}.get, None, queues)
+    watch = SnapshotWatch(driver, Mock(access=Mock(arrays=lambda: [state])), {}.get, None, queues)
     assert [*watch.arrays_and_snapshots()] == [state.uuid, "snap"]
     assert watch.expected_metadata("snap")[device][:2] == (state.uuid, device)
     watch.feed(events.MembersOverwritten("snap", ((device, "formatted"),)))
