@@ -6,7 +6,7 @@ from collections.abc import Callable
 from mdcluster.config.settings import SPEED_KIB_MAX
 from mdcluster.control import verbs
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
-from mdcluster.control.member_io import MemberCounters, NodeCounters
+from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounters
 from mdcluster.control.server import ReplySink
 from mdcluster.control.storage_test import decode_step
 from mdcluster.control.verbs import Args, NodeArgs, SyncSpeedArgs
@@ -23,6 +23,7 @@ from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.handlers.monitor_reports import MonitorReports
 from mdcluster.md.driver import Driver
 from mdcluster.requests.names import find_nodes
+from mdcluster.runtime.calls import CHECKUP, DIAGNOSTICS, MEMBER_IO, SYNC_SPEED
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.status import views
 
@@ -59,21 +60,19 @@ class NodeVerbs:
         self._driver = driver
         self._set_speed = set_speed
         self._monitor_reports = MonitorReports(remote_calls, view)
-        remote_calls.methods |= {
-            "checkup": lambda _caller, _argument: checker.check(),
-            "diagnostics": lambda _caller, name: bundle.file(name),
-            "member_io": self._on_member_io,
-            "sync_speed": self._on_sync_speed,
-        }
+        remote_calls.serve(CHECKUP, lambda _caller, _argument: checker.check())
+        remote_calls.serve(DIAGNOSTICS, lambda _caller, name: bundle.file(name))
+        remote_calls.serve(MEMBER_IO, self._on_member_io)
+        remote_calls.serve(SYNC_SPEED, self._on_sync_speed)
 
     async def answer(self, args: Args, sink: ReplySink) -> None:
         if isinstance(args, verbs.CheckupArgs):
             node = self._connected_node(args.node)
-            sink.done("", await self._remote_calls.call(node, "checkup", "", CHECKUP_TIMEOUT_S))
+            sink.done("", await self._remote_calls.call(node, CHECKUP, None, CHECKUP_TIMEOUT_S))
         elif isinstance(args, verbs.DiagnosticsArgs):
             node, name = self._connected_node(args.node), args.file[:60]
             sink.done(
-                "", await self._remote_calls.call(node, "diagnostics", name, DIAGNOSTICS_TIMEOUT_S)
+                "", await self._remote_calls.call(node, DIAGNOSTICS, name, DIAGNOSTICS_TIMEOUT_S)
             )
         elif isinstance(args, verbs.StorageTestArgs):
             node, step = self._connected_node(args.node), decode_step(args.step)
@@ -116,16 +115,13 @@ class NodeVerbs:
             raise RequestError(Refusal(Code.NEEDS_UPGRADE, f"the daemon on {name} is too old"))
         return node
 
-    async def _collect_member_io(self) -> dict[str, object]:
+    async def _collect_member_io(self) -> MemberIoData:
         view = self._view()
         nodes = views.connected_nodes(view) - view.suspects
-        calls = (
-            self._remote_calls.call(node, "member_io", "", COUNTERS_TIMEOUT_S) for node in nodes
-        )
-        results = await asyncio.gather(*calls, return_exceptions=True)
-        return {"nodes": [one for one in results if isinstance(one, dict)]}
+        answers = await self._remote_calls.call_each(nodes, MEMBER_IO, None, COUNTERS_TIMEOUT_S)
+        return MemberIoData(tuple(answers))
 
-    async def _on_member_io(self, _caller: NodeId, _argument: str) -> NodeCounters:
+    async def _on_member_io(self, _caller: NodeId, _argument: None) -> NodeCounters:
         return NodeCounters(self._view().name, member_counters(self._driver))
 
     def _connected_voters(self, args: SyncSpeedArgs) -> dict[str, NodeId]:
@@ -142,9 +138,9 @@ class NodeVerbs:
     async def _set_speed_on_voters(self, args: SyncSpeedArgs) -> str:
         """Set the sync speed limit on all connected voters, since any may become the writer."""
         voters = self._connected_voters(args)
-        speed = "" if args.speed_max_kib is None else str(args.speed_max_kib)
+        speed = args.speed_max_kib
         calls = (
-            self._remote_calls.call(x, "sync_speed", speed, CALL_TIMEOUT_S) for x in voters.values()
+            self._remote_calls.call(x, SYNC_SPEED, speed, CALL_TIMEOUT_S) for x in voters.values()
         )
         results = zip(voters, await asyncio.gather(*calls, return_exceptions=True), strict=True)
         if failed := [f"{name}: {error}" for name, error in results if error]:
@@ -153,7 +149,7 @@ class NodeVerbs:
         absent = [voter.name for voter in self._view().cluster.voters if voter.name not in voters]
         return f"not on {', '.join(absent)}, which is not connected" if absent else ""
 
-    async def _on_sync_speed(self, caller: NodeId, speed_kib: str) -> None:
+    async def _on_sync_speed(self, caller: NodeId, speed_kib: int | None) -> None:
         if self._view().cluster.voter(caller) is None:
             raise MdclusterError("only a voter may set the limit")
-        self._set_speed(min(max(int(speed_kib), 0), SPEED_KIB_MAX) if speed_kib else None)
+        self._set_speed(None if speed_kib is None else min(max(speed_kib, 0), SPEED_KIB_MAX))

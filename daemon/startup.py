@@ -44,12 +44,12 @@ from mdcluster.md.open import OpenedDriver, may_lose_bits, open_driver
 from mdcluster.md.results import DriverError
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE
 from mdcluster.members.disks.member_disks import MemberDisks
-from mdcluster.members.disks.membership import MARK_METHOD
 from mdcluster.members.ownership import Ownership
 from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.mesh.hello import Hello
 from mdcluster.metadata.own_writes import has_writes_in_flight
 from mdcluster.runtime import observe
+from mdcluster.runtime.calls import MARK_MEMBER
 from mdcluster.runtime.effects.executor import Executor
 from mdcluster.runtime.effects.header_poll import HeaderPoller
 from mdcluster.runtime.effects.local_arrays import LocalArrays
@@ -163,7 +163,9 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
         ownership=ownership,
         version_on_members=node.stable_state.version_on_members,
         md_raises_block_size=driver.raises_block_size(),
-        call_node=runtime.remote_calls.call,
+        call_node=lambda peer, request, deadline_s: runtime.remote_calls.call(
+            peer, MARK_MEMBER, request, deadline_s
+        ),
     )
     if opened_driver.has_error_gates:
         limits = failing_fast(with_live_timing(settings, node), node.stable_state, disks.registry)
@@ -172,7 +174,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     owned.push_async_callback(cleanup.close_devices, driver, disks)
     cleanup.runtime = runtime
     if not live.config.own_node.spectator:
-        runtime.remote_calls.methods[MARK_METHOD] = disks.membership.mark_member
+        runtime.remote_calls.serve(MARK_MEMBER, disks.membership.mark_member)
         owned.callback(disks.membership.stop_marking)
     owned.enter_context(reporting_thread_crashes(runtime.broken))
     owned.enter_context(reporting_task_crashes(runtime.broken))

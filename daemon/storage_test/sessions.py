@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from mdcluster.config.settings import Settings
 from mdcluster.control.storage_test import (
@@ -17,7 +17,6 @@ from mdcluster.control.storage_test import (
     StorageTestError,
     StorageTestOp,
     StorageTestStep,
-    decode_step,
 )
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.view import NodeView
@@ -27,6 +26,7 @@ from mdcluster.daemon.storage_test.process import WorkerProcess
 from mdcluster.errors import MdclusterError
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.registry import DeviceRegistry
+from mdcluster.runtime.calls import STORAGE_TEST
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.scheduling.tasks import start_job
 from mdcluster.scheduling.workers import Workers
@@ -36,7 +36,6 @@ from mdcluster.wire.schema import STR_MAX_BYTES
 
 log = logging.getLogger("mdcluster.daemon")
 
-METHOD: Final = "storage_test"
 STEP_TIMEOUT_S: Final = 120
 FINISH_WAIT_S: Final = 60
 HOLD_POLL_S: Final = 3
@@ -55,11 +54,10 @@ _ORIGIN_OPS: Final = (
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
-async def send_step(calls: RemoteCalls, node: NodeId, step: StorageTestStep) -> Any:
-    argument = step.encode()
-    if len(argument) > STR_MAX_BYTES:
+async def send_step(calls: RemoteCalls, node: NodeId, step: StorageTestStep) -> object:
+    if len(step.encode()) > STR_MAX_BYTES:
         raise StorageTestError("the device's path is too long; use a shorter name")
-    return await calls.call(node, METHOD, argument, _TIMEOUTS_S.get(step.op, STEP_TIMEOUT_S))
+    return await calls.call(node, STORAGE_TEST, step, _TIMEOUTS_S.get(step.op, STEP_TIMEOUT_S))
 
 
 @dataclass
@@ -86,7 +84,7 @@ class StorageTests:
         self._threads = Workers()
 
     def start(self, registry: DeviceRegistry) -> None:
-        self._calls.methods[METHOD] = self._on_step
+        self._calls.serve(STORAGE_TEST, self._on_step)
         if registry.after_scan is not None:
             registry.after_scan = partial(self._unless_tested, registry.after_scan)
         for record in self._settings().paths.state_dir.glob(f"{FILE_PREFIX}*.json"):
@@ -95,7 +93,7 @@ class StorageTests:
 
     async def stop(self) -> None:
         """End the worker. A daemon that left the scratch array open could get its host fenced."""
-        self._calls.methods.pop(METHOD, None)
+        self._calls.stop_serving(STORAGE_TEST)
         for run, session in [*self._sessions.items()]:
             session.worker.kill()
             with suppress(TimeoutError):
@@ -126,8 +124,7 @@ class StorageTests:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def _on_step(self, caller: NodeId, argument: str) -> Any:
-        step = decode_step(argument)
+    async def _on_step(self, caller: NodeId, step: StorageTestStep) -> object:
         if not _UUID.fullmatch(step.run):
             raise StorageTestError("step.run: expected a UUID")
         if step.op in _ORIGIN_OPS and caller != self._view().me.node:
@@ -143,7 +140,8 @@ class StorageTests:
             case StorageTestOp.UNLINK:
                 return self._context(step.run).remove_links()
             case StorageTestOp.FINISH:
-                return await self._finish(step.run)
+                await self._finish(step.run)
+                return None
         if session is None or session.origin != caller:
             raise StorageTestError("the test has ended here, or the daemon has restarted")
         if step.op is not StorageTestOp.HOLD:
@@ -222,7 +220,7 @@ class StorageTests:
         self._problems.pop(run, None)
         log.info("storage test %s has been cleaned up", run)
 
-    async def _tell_all(self, step: StorageTestStep) -> list[Any]:
+    async def _tell_all(self, step: StorageTestStep) -> list[object]:
         calls = (send_step(self._calls, node, step) for node in connected_nodes(self._view()))
         return await asyncio.gather(*calls, return_exceptions=True)
 

@@ -16,6 +16,7 @@ from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.runtime import observe
+from mdcluster.runtime.calls import FALL_SILENT
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.status import views
 
@@ -39,16 +40,16 @@ class FenceDrill:
         self._view = view
         self._limit_ms = limit_ms
         self._drop_messages_for = drop_messages_for
-        remote_calls.methods["fall_silent"] = self._on_request
+        remote_calls.serve(FALL_SILENT, self._on_request)
 
-    async def _on_request(self, caller: NodeId, seconds: str) -> None:
+    async def _on_request(self, caller: NodeId, seconds: int) -> None:
         view = self._view()
         if view.cluster.voter(caller) is None:
             raise MdclusterError("only a voter may start a drill")
         if view.role == views.WRITER_ROLE:  # With a witness, a silent writer would fence its peers.
             raise MdclusterError(Hint("it is the writer; ", run_first("--transfer", NODE)))
         observe.notify("drill_started", {"by": views.node_names(view)[caller]})
-        self._drop_messages_for(min(int(seconds), SILENCE_MAX_S))
+        self._drop_messages_for(min(seconds, SILENCE_MAX_S))
 
     def plan(self, node: NodeId) -> DryRunData:
         name, limit_s = self._validated_name_and_limit_s(view := self._view(), node)
@@ -61,7 +62,7 @@ class FenceDrill:
         name, limit_s = self._validated_name_and_limit_s(view := self._view(), node)
         incarnations, began_s, reason = _incarnations(view, node), time.monotonic(), ""
         try:
-            await self._remote_calls.call(node, "fall_silent", str(limit_s), CALL_TIMEOUT_S)
+            await self._remote_calls.call(node, FALL_SILENT, limit_s, CALL_TIMEOUT_S)
         except MdclusterError as error:
             raise RequestError(f"{name} did not begin the drill: {error}") from None
         progress(f"{name} has fallen silent; fencing has {limit_s} s to stop it")

@@ -21,6 +21,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.view import NodeView
 from mdcluster.runtime import observe
+from mdcluster.runtime.calls import MEMBER_ERROR
 from mdcluster.runtime.change_events import Requesters
 from mdcluster.runtime.history import ENTRIES_MAX
 from mdcluster.runtime.remote import RemoteCalls
@@ -34,7 +35,6 @@ _SAME_INCIDENT_S: Final = 60
 """Errors this soon after another are mostly its consequences, so the first one is kept."""
 _CAUSE_MAX_CHARS: Final = 300
 _TIMEOUT_S: Final = 1.0
-_METHOD: Final = "member_error"
 _EVENT_TEXT: Final = re.compile(r"member (\d+)( \(planned\))?: (.*)", re.DOTALL)
 
 
@@ -64,7 +64,7 @@ class MemberFailures:
         self._failures = deque(recorded_failures(history), ENTRIES_MAX)
         self._errors: dict[str, _Error] = {}  # by member
         self._tasks: set[asyncio.Task[None]] = set()
-        calls.methods[_METHOD] = self._on_call
+        calls.serve(MEMBER_ERROR, self._on_call)
         observe.notifications.connect(self._on_event)
 
     def of_array(self, state: ArrayState) -> tuple[FailureInfo, ...]:
@@ -85,7 +85,7 @@ class MemberFailures:
         """Record the failure at once, so that `--detail` never shows an earlier one's cause."""
         is_requested = bool(by.users) and not member.io_error
         planned = _planned_cause(before, member, is_requested=is_requested)
-        cause = planned or (f"requested by {' or '.join(by.users)}" if is_requested else "")
+        cause = planned or (f"requested by {' or '.join(by.users)}" if is_requested else None)
         if not cause and (cause := self._local_error(member.device)):
             self._errors[member.device] = self._errors[member.device]._replace(was_fatal=True)
         shown = cause or _committed_cause(member)
@@ -102,20 +102,19 @@ class MemberFailures:
         failure.cause = await self._peer_error(member.device) or failure.cause
         _announce(failure, member)
 
-    async def _peer_error(self, device: str) -> str:
+    async def _peer_error(self, device: str) -> str | None:
         view = self._view()
         nodes = sorted(views.connected_nodes(view) - view.suspects)
-        calls = (self._calls.call(node, _METHOD, device, _TIMEOUT_S) for node in nodes)
-        results = await asyncio.gather(*calls, return_exceptions=True)
-        return next((one for one in results if one and isinstance(one, str)), "")
+        answers = await self._calls.call_each(nodes, MEMBER_ERROR, device, _TIMEOUT_S)
+        return next(filter(None, answers), None)
 
-    async def _on_call(self, _caller: NodeId, device: str) -> str:
+    async def _on_call(self, _caller: NodeId, device: str) -> str | None:
         return self._local_error(device)
 
-    def _local_error(self, device: str) -> str:
+    def _local_error(self, device: str) -> str | None:
         error = self._errors.get(device)
         if error is None or not error.holds(_ERROR_KEPT_S):
-            return ""
+            return None
         return f"seen by {self._view().name}: {error.text}"
 
     def _on_event(self, kind: str, facts: observe.EventFields) -> None:
@@ -161,17 +160,17 @@ def _is_same_failure(old: Member, new: Member) -> bool:
     return (old.state, old.version_at_failure) == (new.state, new.version_at_failure)
 
 
-def _planned_cause(before: ArrayState, member: Member, *, is_requested: bool) -> str:
-    """Return why a sound member is no longer needed, or ''."""
+def _planned_cause(before: ArrayState, member: Member, *, is_requested: bool) -> str | None:
+    """Return why a sound member is no longer needed, if that is so."""
     if member.io_error:
-        return ""
+        return None
     if before.is_snapshot_member(member.device):
         return "its snapshot has ended"
     if is_requested:  # `--fail` has cut any replacement short.
-        return ""
+        return None
     old = before.member(member.device)
     others = (m for m in before.members if old and m is not old and m.role == old.role)
-    return next((f"replaced by member {m.number}" for m in others if m.replacement), "")
+    return next((f"replaced by member {m.number}" for m in others if m.replacement), None)
 
 
 def _committed_cause(member: Member) -> str:

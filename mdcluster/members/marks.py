@@ -8,7 +8,7 @@ import struct
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from mdcluster.core.model.ids import NodeId
+from mdcluster.core.model.ids import ArrayId, DeviceId, NodeId
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.leave_records import RECORDS_OFFSET_BYTES
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
@@ -17,6 +17,11 @@ from mdcluster.metadata.superblock import BLOCK
 
 _MAGIC: Final = b"MDCLMARK"
 _FORMAT: Final = struct.Struct("<8sQQ")
+
+
+class MarkRequest(NamedTuple):
+    array: ArrayId
+    device: DeviceId
 
 
 class Mark(NamedTuple):

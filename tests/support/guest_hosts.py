@@ -2,7 +2,6 @@
 
 import os
 
-from mdcluster.control.json_records import to_json
 from mdcluster.core.model.failover import Action
 from mdcluster.failover.guests.copies import Copies, Offer
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
@@ -65,9 +64,7 @@ class GuestHost(MockLibvirt):
         return self.copies.latest
 
     async def fetch(self, other, digest):
-        await self.copies.take(
-            to_json(Offer(await other.copies.offer([digest]))), other.copies.encoded
-        )
+        await self.copies.take(Offer(await other.copies.offer([digest])), other.copies.encoded)
 
     def own(self, digest, off=(), epoch=1):
         """Begin an epoch as the owner, and return its part."""

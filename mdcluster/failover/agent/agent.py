@@ -3,8 +3,7 @@
 The daemon stays connected to the agent's socket. A newline on that connection means that the sender
 has changed its file: the daemon's plan or lease, or the agent's report.
 
-Any other connection carries one question. A `Spec` asks for the check of a failover, and the `_KEY`
-constants in `records.py` describe the other questions.
+Any other connection carries one question. `model/questions.py` declares them.
 
 The agent ends when no daemon is connected and nothing runs. After an upgrade, the daemon replaces
 it (`handlers/failover/replacement.py`).
@@ -15,9 +14,9 @@ import json
 import logging
 from collections.abc import Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
-from mdcluster.control.json_records import from_json
 from mdcluster.core.model.failover import Action
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.agent import link_watch
@@ -29,12 +28,16 @@ from mdcluster.failover.guests.permits import Permits
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.guests import is_guest_name
+from mdcluster.failover.model.questions import (
+    ADDRESS_CLAIMS,
+    FATAL_PROBLEMS,
+    MIGRATION_OBSTACLE,
+    OTHER_USERS,
+    PROBLEMS,
+    TRANSIENT,
+    Move,
+)
 from mdcluster.failover.model.records import (
-    CLAIMS_KEY,
-    FATAL_KEY,
-    MIGRATION_KEY,
-    TRANSIENT_KEY,
-    USERS_KEY,
     HostSetup,
     Progress,
     Report,
@@ -261,32 +264,39 @@ class Agent:
                 await self._follow_daemon(reader, to)
         to.close()
 
-    async def _answer(self, request: dict[str, Any]) -> object:
-        if USERS_KEY in request:
-            runs = [x for x in self._live_runs if x.progress.job.group == request[USERS_KEY]]
-            return {USERS_KEY: await runs[0].other_users() if runs else []}
-        if MIGRATION_KEY in request:
-            return {MIGRATION_KEY: await self._migration_obstacle(*request[MIGRATION_KEY])}
-        if TRANSIENT_KEY in request:
-            runs = [
-                x for x in self._live_runs if x.progress.job.spec.name == request[TRANSIENT_KEY]
-            ]
-            found = await self._transients.of(runs[0].progress) if runs else Transient()
-            return {TRANSIENT_KEY: found}
-        if CLAIMS_KEY in request:
-            spec = from_json(Spec, request[CLAIMS_KEY], "check", strict=False)
-            return {
-                CLAIMS_KEY: await address_claims(self._host, self._host.mailbox.plan().setup, spec)
-            }
-        spec = from_json(Spec, request, "check", strict=False)
-        running = [run.progress.job.spec for run in self._live_runs]
-        setup, only_fatal = self._host.mailbox.plan().setup, FATAL_KEY in request
-        return await host_problems(self._host, setup, spec, running, only_fatal=only_fatal)
+    async def _answer(self, request: object) -> object:
+        if OTHER_USERS.is_asked_by(request):
+            return await OTHER_USERS.reply(request, self._other_users)
+        if MIGRATION_OBSTACLE.is_asked_by(request):
+            return await MIGRATION_OBSTACLE.reply(request, self._migration_obstacle)
+        if TRANSIENT.is_asked_by(request):
+            return await TRANSIENT.reply(request, self._transient)
+        if ADDRESS_CLAIMS.is_asked_by(request):
+            return await ADDRESS_CLAIMS.reply(request, self._address_claims)
+        if FATAL_PROBLEMS.is_asked_by(request):
+            return await FATAL_PROBLEMS.reply(request, partial(self._problems, only_fatal=True))
+        return await PROBLEMS.reply(request, partial(self._problems, only_fatal=False))
 
-    async def _migration_obstacle(self, failover: str, peer: str) -> str:
-        if (run := self._runs.get(failover)) is None or run.is_down:
-            return ""
-        return await obstacles.of_move(self._host, self._commands, run.progress, peer)
+    async def _other_users(self, failover: str) -> list[str]:
+        runs = [x for x in self._live_runs if x.progress.job.group == failover]
+        return await runs[0].other_users() if runs else []
+
+    async def _migration_obstacle(self, move: Move) -> str | None:
+        if (run := self._runs.get(move.failover)) is None or run.is_down:
+            return None
+        return await obstacles.of_move(self._host, self._commands, run.progress, move.peer)
+
+    async def _transient(self, name: str) -> Transient | None:
+        runs = [x for x in self._live_runs if x.progress.job.spec.name == name]
+        return await self._transients.of(runs[0].progress) if runs else Transient()
+
+    async def _address_claims(self, spec: Spec) -> list[str]:
+        return await address_claims(self._host, self._host.mailbox.plan().setup, spec)
+
+    async def _problems(self, spec: Spec, *, only_fatal: bool) -> list[str]:
+        running = [run.progress.job.spec for run in self._live_runs]
+        setup = self._host.mailbox.plan().setup
+        return await host_problems(self._host, setup, spec, running, only_fatal=only_fatal)
 
     async def _follow_daemon(self, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
         self._daemons.add(to)

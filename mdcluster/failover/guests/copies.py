@@ -8,9 +8,8 @@ import zlib
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
-from mdcluster.control.json_records import from_json
 from mdcluster.core.model.failover import GUESTS_MAX
 from mdcluster.failover.guests.bundles import Bundle, Stamp, decode, digest_of, encode
 from mdcluster.failover.guests.domain import GuestError
@@ -55,7 +54,7 @@ class Holding(NamedTuple):
     stamps: str = ""  # their checksum
 
 
-Fetch = Callable[[str, str], Awaitable[Any]]
+Fetch = Callable[[str, str], Awaitable[str]]
 """A function that fetches one bundle from the offering host, given a set's digest and a guest."""
 
 
@@ -207,11 +206,9 @@ class Copies:
             raise GuestError(f"it no longer has that definition of {guest}")
         return await self.in_thread(partial(encode, bundle))
 
-    async def take(self, reply: Any, fetch: Fetch) -> Offer:
-        """Parse `reply` as another host's offer, which lists the versions of its guests' bundles.
-        Fetch and store each bundle that this host lacks or has in an older version. Return the
-        offer."""
-        offer = from_json(Offer, reply, "offer", strict=False)
+    async def take(self, offer: Offer, fetch: Fetch) -> None:
+        """Fetch and store each bundle of another host's offer that this host lacks, or has in an
+        older version."""
         if len(offer.sets) > SETS_MAX or any(len(one.bundles) > BUNDLES_MAX for one in offer.sets):
             raise GuestError("its offer of definitions is too large")
         for digest, offered in offer.sets:
@@ -222,7 +219,6 @@ class Copies:
                     fetched[guest] = await self.in_thread(partial(decode, text, guest))
             if fetched:
                 await self.in_thread(partial(self._merge, digest, fetched))
-        return offer
 
     def _merge(self, digest: str, fetched: BundleSet) -> None:
         own = self._store.bundles(digest)

@@ -13,7 +13,8 @@ from mdcluster.failover.guests.domain import GuestError, Machine
 from mdcluster.failover.host.commands import Outcome
 
 URI: Final = "qemu:///system"
-QUERY_S: Final = 20.0
+QUERY_TIMEOUT_MS: Final = 20_000
+QUERY_S: Final = QUERY_TIMEOUT_MS / 1000
 START_S: Final = 120.0
 """The deadline for a guest's start. QEMU may first have to clear all of the guest's memory."""
 

@@ -20,19 +20,6 @@ from mdcluster.host.files import Sync, replace_file
 UNIT_RUN_DIR: Final = Path("/run/mdcluster")
 """The run directory of an agent that systemd starts."""
 MAPPER: Final = layout.MAPPER
-FATAL_KEY: Final = "only_fatal"
-"""The key that asks a check only for the problems that would make a start fail."""
-CLAIMS_KEY: Final = "claims"
-"""The key of the question whether other hosts use a failover's addresses. The answer has it too."""
-MIGRATION_KEY: Final = "migration"
-"""The key of the question why a failover's guests could not migrate to a given node.
-
-The answer has the same key.
-"""
-USERS_KEY: Final = "users"
-"""The key of the question for other users of a failover's arrays. The answer has it too."""
-TRANSIENT_KEY: Final = "transient"
-"""The key of the question for a failover's `Transient`. The answer has it too."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,6 +37,7 @@ from mdcluster.failover.model.records import GuestOrder, Hazard, Report, Spec
 from mdcluster.handlers.failover.launcher import Launcher
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.mesh.roster import LinkState
+from mdcluster.runtime.calls import GUESTS_BUNDLE, GUESTS_OFFER, BundleRequest, OfferRequest
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.tasks import every, start_job, start_monitor
@@ -108,8 +109,8 @@ class Exchange:
         self._jobs: dict[tuple[str, int | None], asyncio.Task[None]] = {}
         self._has_leftovers = has_failovers(settings().paths.state_dir)
         self._task: asyncio.Task[None] | None = None
-        calls.methods["guests_offer"] = self._on_offer
-        calls.methods["guests_bundle"] = self._on_bundle
+        calls.serve(GUESTS_OFFER, self._on_offer)
+        calls.serve(GUESTS_BUNDLE, self._on_bundle)
 
     def start_if_needed(self) -> None:
         """Start the periodic copying of guests' definitions and state between the hosts, unless
@@ -269,9 +270,8 @@ class Exchange:
         prune_due_ms = boottime_ms() + PRUNE_PERIOD_MS
         async for _ in every(PERIOD_S, at_once=True):
             self._jobs = {key: job for key, job in self._jobs.items() if not job.done()}
-            for (
-                failover
-            ) in self.failovers():  # One failover's silent owner must not delay the others.
+            # One failover's silent owner must not delay the others.
+            for failover in self.failovers():
                 if (failover.key, None) not in self._jobs:
                     self._jobs[failover.key, None] = start_job(
                         "copy of guests", self._round(failover)
@@ -488,36 +488,35 @@ class Exchange:
         if not self.has_keys:
             raise GuestError(NEEDS_KEYS)
 
-        async def fetch_bundle(digest: str, guest: str) -> object:
-            return await self._calls.call(
-                node, "guests_bundle", f"{failover}/{digest}/{guest}", CALL_S
-            )
+        async def fetch_bundle(digest: str, guest: str) -> str:
+            request = BundleRequest(failover, digest, guest)
+            return await self._calls.call(node, GUESTS_BUNDLE, request, CALL_S)
 
         copies = self.copies(failover)
-        argument = f"{failover}/{digest}/{'.'.join(await copies.holding())}"
-        reply = await self._calls.call(node, "guests_offer", argument, CALL_S)
-        return await copies.take(reply, fetch_bundle)
+        request = OfferRequest(failover, digest, await copies.holding())
+        offer = await self._calls.call(node, GUESTS_OFFER, request, CALL_S)
+        await copies.take(offer, fetch_bundle)
+        return offer
 
-    def _admit(self, caller: NodeId, argument: str) -> list[str]:
+    def _admit(self, caller: NodeId, failover: str) -> None:
         if not self.has_keys:
             raise GuestError(NEEDS_KEYS)
         if self._node.stable_state.cluster.voter(caller) is None:
             raise GuestError("only a voter may have the guests' definitions")
-        words = argument.split("/")
-        if len(words) != 3 or words[0] not in self._node.stable_state.entries:
+        if failover not in self._node.stable_state.entries:
             raise GuestError("it knows no such failover")
-        return words
 
-    async def _on_bundle(self, caller: NodeId, argument: str) -> str:
-        failover, digest, guest = self._admit(caller, argument)
-        return await self.copies(failover).encoded(digest, guest)
+    async def _on_bundle(self, caller: NodeId, request: BundleRequest) -> str:
+        self._admit(caller, request.failover)
+        return await self.copies(request.failover).encoded(request.digest, request.guest)
 
-    async def _on_offer(self, caller: NodeId, argument: str) -> Offer:
-        key, wanted, held = self._admit(caller, argument)
+    async def _on_offer(self, caller: NodeId, request: OfferRequest) -> Offer:
+        key, wanted, held = request
+        self._admit(caller, key)
         replica, failover = self._replica(key), failover_of(self._node.stable_state.cluster, key)
         if wanted or failover is None:
             return Offer(await replica.copies.offer([wanted]))
-        replica.holders[caller] = Holding(*held.split(".")[:2])
+        replica.holders[caller] = held
         if self._is_last_home(failover) or self._was_peer(failover):
             with suppress(GuestError):  # The guests have changed their state as they shut down.
                 await self._pack(failover)

@@ -1,23 +1,29 @@
 """The check that every candidate can run a failover's services."""
 
 import asyncio
-import json
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
-from typing import Final
+from typing import Final, TypeVar
 
-from mdcluster.control.json_records import to_json
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.failover import Bind, FailoverConfig, Services, Volume
+from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.model import layout
 from mdcluster.failover.model.values import NFS_UNIT
-from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.runtime.calls import (
+    FAILOVER_ADDRESS_CHECK,
+    FAILOVER_CHECK,
+    FAILOVER_LAYER_CHECK,
+    FAILOVER_NFS_CHECK,
+    FAILOVER_PROGRAM_CHECK,
+)
+from mdcluster.runtime.remote import RemoteCall, RemoteCalls
 from mdcluster.wire.schema import STR_MAX_BYTES
 
 _CHECK_TIMEOUT_S: Final = 30.0
+A = TypeVar("A")
 
 
 async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
@@ -37,26 +43,31 @@ async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
 
     None of these makes `--failover` refuse the settings.
     """
-    services, questions = config.services, {"failover_program_check": ""}
-    if NFS_UNIT in services.units:
-        questions["failover_nfs_check"] = "\n".join(services.mount_points)
+    services = config.services
     # The check needs all layers at once. If they do not fit, the doctor and the forecast remain.
-    if services.layers and len(parts := arguments(_storage_only(services))) == 1:
-        questions["failover_layer_check"] = parts[0]
+    storage = portions(_storage_only(services)) if services.layers else []
     # The owner of a failover answers for its address, so only a new address has to be free.
     known = {
         x.partition("/")[0] for one in cluster.failovers for x in one.config.services.addresses
     }
-    if new := [one for one in services.addresses if one.partition("/")[0] not in known]:
-        questions["failover_address_check"] = _json(_only_addresses(services, new))
+    new = [one for one in services.addresses if one.partition("/")[0] not in known]
+
+    async def check(node: NodeId, call: RemoteCall[A, list[str]], argument: A) -> list[str]:
+        try:
+            return await calls.call(node, call, argument, _CHECK_TIMEOUT_S)
+        except MdclusterError:  # `problems` reports a node that is down.
+            return []
 
     async def ask(voter: Voter) -> list[str]:
-        found: list[str] = []
-        for method, argument in questions.items():
-            # `problems` reports a node that is down, and an older daemon may lack the method.
-            with suppress(MdclusterError):
-                if voter.node:
-                    found += await calls.call(voter.node, method, argument, _CHECK_TIMEOUT_S)
+        if (node := voter.node) is None:
+            return []
+        found = [*await check(node, FAILOVER_PROGRAM_CHECK, None)]
+        if NFS_UNIT in services.units:
+            found += await check(node, FAILOVER_NFS_CHECK, services.mount_points)
+        if len(storage) == 1:
+            found += await check(node, FAILOVER_LAYER_CHECK, storage[0])
+        if new:
+            found += await check(node, FAILOVER_ADDRESS_CHECK, _only_addresses(services, new))
         return found
 
     voters = candidates_of(cluster, config)
@@ -80,29 +91,29 @@ async def _ask(calls: RemoteCalls, voter: Voter, services: Services) -> list[str
         return ["not checked: it has never connected"]
     found: list[str] = []
     try:
-        for argument in arguments(services):
-            found += await calls.call(voter.node, "failover_check", argument, _CHECK_TIMEOUT_S)
+        for portion in portions(services):
+            found += await calls.call(voter.node, FAILOVER_CHECK, portion, _CHECK_TIMEOUT_S)
     except MdclusterError as error:
         found.append(f"not checked: {error}")
     return found
 
 
-def arguments(services: Services) -> list[str]:
-    """Return the services without their guests as JSON: in one text if that fits into a remote
-    call, or else in one text for each volume, layer, mount, address and unit."""
+def portions(services: Services) -> list[Services]:
+    """Return the services without their guests: as a whole if that fits into a remote call, or
+    else in one portion for each volume, layer, mount, address and unit."""
     services = replace(services, guests=())  # They have a check of their own.
-    if len((whole := _json(services)).encode()) <= STR_MAX_BYTES:
-        return [whole]
+    if len(FAILOVER_CHECK.argument.write(services).encode()) <= STR_MAX_BYTES:
+        return [services]
     bare = (Volume(services.volumes[0].array),)
     arrays = tuple(Volume(volume.array) for volume in services.volumes)
     return [
-        *(_json(Services((volume,))) for volume in services.volumes),
-        *(_json(Services(arrays, layers=(layer,))) for layer in services.layers),
-        *(_json(Services(bare, mapped=(one,))) for one in services.mapped),
-        *(_json(Services(arrays, array_parts=(one,))) for one in services.array_parts),
-        *(_json(_only_bind(services, one)) for one in services.binds),
-        *(_json(_only_addresses(services, [one])) for one in services.addresses),
-        *(_json(Services(bare, units=(unit,))) for unit in services.units),
+        *(Services((volume,)) for volume in services.volumes),
+        *(Services(arrays, layers=(layer,)) for layer in services.layers),
+        *(Services(bare, mapped=(one,)) for one in services.mapped),
+        *(Services(arrays, array_parts=(one,)) for one in services.array_parts),
+        *(_only_bind(services, one) for one in services.binds),
+        *(_only_addresses(services, [one]) for one in services.addresses),
+        *(Services(bare, units=(unit,)) for unit in services.units),
     ]
 
 
@@ -124,9 +135,3 @@ def _only_bind(services: Services, bind: Bind) -> Services:
 def _only_addresses(services: Services, addresses: Sequence[str]) -> Services:
     bare, more = (Volume(services.volumes[0].array),), tuple(addresses[1:])
     return Services(bare, addresses[0], services.interface, more_addresses=more)
-
-
-def _json(services: Services) -> str:
-    """Return the services as compact JSON, without the fields that are empty as by default."""
-    fields = {key: value for key, value in to_json(services).items() if value}
-    return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))

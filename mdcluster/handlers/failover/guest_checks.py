@@ -5,7 +5,6 @@ a draft, and sends only its token, with which the other node fetches the draft.
 """
 
 import asyncio
-import json
 import re
 import secrets
 from collections.abc import Callable, Iterable, Iterator
@@ -16,7 +15,6 @@ from typing import Final
 
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
-from mdcluster.control.json_records import from_json
 from mdcluster.core.model.failover import Failover, Services, Unfitness
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
@@ -28,16 +26,24 @@ from mdcluster.failover.guests.bundles import stamp_epoch
 from mdcluster.failover.guests.domain import Domain, GuestError
 from mdcluster.failover.guests.obstacles import PROGRAM_OBSTACLE
 from mdcluster.failover.guests.processes import find_qemu
-from mdcluster.failover.guests.virsh import QUERY_S, Virsh
+from mdcluster.failover.guests.virsh import QUERY_S, QUERY_TIMEOUT_MS, Virsh
 from mdcluster.failover.host.commands import PATH, Outcome
 from mdcluster.failover.model.guests import Draft, Prepared, is_guest_name
 from mdcluster.failover.model.records import Hazard, Problem, Spec
 from mdcluster.handlers.failover.bundle_exchange import CALL_S, Exchange
 from mdcluster.host.programs import normal_priority_prefix, run_program
+from mdcluster.runtime.calls import (
+    GUESTS_ARRIVAL_CHECK,
+    GUESTS_CHECK,
+    GUESTS_DRAFT,
+    GUESTS_PACK,
+    GUESTS_PREPARE,
+)
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.scheduling.workers import Workers
 
 STEP_S: Final = 60.0
+_VIRSH_DEADLINE_MS: Final = 3 * QUERY_TIMEOUT_MS
 # virsh looks a word up as a UUID first if it has 36 characters, wherever its separators are.
 _UUID: Final = re.compile(r"(?=.{36}$)([- ]*[0-9a-f]{2}){16}", re.IGNORECASE)
 NO_HOOK: Final = (
@@ -59,11 +65,11 @@ class Inspector:
         self._settings, self._spec_of = settings, spec_of
         self._workers = Workers()
         self._drafts: dict[str, Draft] = {}
-        calls.methods["guests_prepare"] = self._on_prepare
-        calls.methods["guests_draft"] = self._on_draft
-        calls.methods["guests_pack"] = self._on_pack
-        calls.methods["guests_check"] = self._on_check
-        calls.methods["guests_arrival_check"] = self._on_arrival_check
+        calls.serve(GUESTS_PREPARE, self._on_prepare)
+        calls.serve(GUESTS_DRAFT, self._on_draft)
+        calls.serve(GUESTS_PACK, self._on_pack)
+        calls.serve(GUESTS_CHECK, self._on_check)
+        calls.serve(GUESTS_ARRIVAL_CHECK, self._on_arrival_check)
 
     # --- stored failovers -------------------------------------------------------------------------
 
@@ -164,19 +170,19 @@ class Inspector:
             command = [*normal_priority_prefix(argv[0], PATH), *argv]
             return run_program(command, QUERY_S, env={"PATH": PATH})
 
-        done = await self._workers.run(f"virsh for {key}", round(3000 * QUERY_S), call)
+        done = await self._workers.run(f"virsh for {key}", _VIRSH_DEADLINE_MS, call)
         return Outcome(done.returncode, done.stderr if done.returncode else done.stdout)
 
     # --- a command -----------------------------------------------------------------------------
 
-    async def _on_arrival_check(self, _: NodeId, key: str) -> str:
-        """Return why the guests of the failover `key` could not migrate to this host, or ''.
+    async def _on_arrival_check(self, _: NodeId, key: str) -> str | None:
+        """Return why the guests of the failover `key` could not migrate to this host, or None.
 
         Only two obstacles are checked: a lack of memory, and a `[failover] start_program`, which
         cannot run on two hosts at once.
         """
         if (failover := failover_of(self._node.stable_state.cluster, key)) is None:
-            return ""
+            return None
         if self._settings().failover.start_program:
             return PROGRAM_OBSTACLE
         running = {*failover.config.services.guests} - {*guests_off(failover)}
@@ -187,27 +193,26 @@ class Inspector:
         )
         return await copies.in_thread(partial(memory.shortfall, copies.files, wanted))
 
-    async def _on_prepare(self, caller: NodeId, argument: str) -> Prepared:
+    async def _on_prepare(self, caller: NodeId, draft: Draft) -> Prepared:
         """Have each candidate check the guests in the settings that `--failover` is about to
-        propose. `argument` has those settings, as a `Draft` in JSON.
+        propose.
 
         If the draft names no set of definitions, the node on which the new guests are defined first
         packs their files into one. Return the set's digest, and each candidate's problems.
         """
         if caller != self._node.env.me.node:
             raise GuestError("only its own commands may ask for that")
-        draft = from_json(Draft, json.loads(argument), "draft")
         if not draft.definitions:
             with self._published(draft) as token:
-                digest = await self._calls.call(draft.source, "guests_pack", token, STEP_S)
-            draft = draft._replace(definitions=str(digest))
+                digest = await self._calls.call(draft.source, GUESTS_PACK, token, STEP_S)
+            draft = draft._replace(definitions=digest)
         with self._published(draft) as token:
             answers = await asyncio.gather(*(self._ask(node, token) for node in draft.candidates))
         return Prepared(draft.definitions, tuple(answers))
 
     async def _ask(self, node: NodeId, token: str) -> tuple[str, ...]:
         try:
-            return tuple(map(str, await self._calls.call(node, "guests_check", token, STEP_S)))
+            return tuple(await self._calls.call(node, GUESTS_CHECK, token, STEP_S))
         except MdclusterError as error:
             return (f"not checked: {error}",)
 
@@ -225,8 +230,7 @@ class Inspector:
         return self._drafts[token]
 
     async def _draft(self, caller: NodeId, token: str) -> Draft:
-        reply = await self._calls.call(caller, "guests_draft", token, CALL_S)
-        draft = from_json(Draft, reply, "draft", strict=False)
+        draft = await self._calls.call(caller, GUESTS_DRAFT, token, CALL_S)
         if not all(map(is_guest_name, draft.services.guests)):
             raise GuestError("the command names an impossible guest")
         if guest := next(filter(_UUID.fullmatch, draft.services.guests), ""):

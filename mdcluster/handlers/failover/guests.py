@@ -1,9 +1,7 @@
 """The step of `--failover` that copies the guests to the candidates, and has them checked there."""
 
-import json
 from typing import Final
 
-from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.failover import FailoverConfig
 from mdcluster.core.model.ids import NodeId
@@ -11,9 +9,10 @@ from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError, RequestError
-from mdcluster.failover.model.guests import Draft, Prepared
+from mdcluster.failover.model.guests import Draft
 from mdcluster.handlers.failover.candidates import candidates_of, merged
 from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.runtime.calls import GUESTS_PREPARE
 from mdcluster.status.views import node_names
 
 _TIMEOUT_S: Final = 150.0
@@ -41,13 +40,12 @@ async def prepare(
         args.force,
     )
     try:
-        reply = await node.runtime.remote_calls.call(
-            view.me.node, "guests_prepare", json.dumps(to_json(draft)), _TIMEOUT_S
+        prepared = await node.runtime.remote_calls.call(
+            view.me.node, GUESTS_PREPARE, draft, _TIMEOUT_S
         )
     except MdclusterError as error:
         cause = f"{node_names(view).get(draft.source, draft.source)}: {error}"
         raise RequestError(Refusal(Code.PREPARE_FAILED, cause)) from None
-    prepared = from_json(Prepared, reply, "guests")
     problems = merged(voters, [[*texts] for texts in prepared.problems])
     return "" if draft.definitions else prepared.definitions, problems
 

@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
-from mdcluster.control.json_records import from_json, to_json
+from mdcluster.control.errors import ProtocolError
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.events import ServicesObserved
 from mdcluster.core.model import failover as model
@@ -23,15 +23,12 @@ from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.core.rules.forecast.facts import Difference
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests.reactions import statuses_of
+from mdcluster.failover.model import questions
 from mdcluster.failover.model.differences import difference
 from mdcluster.failover.model.layout import source_of
 from mdcluster.failover.model.names import full_unit_name
+from mdcluster.failover.model.questions import Move, Question
 from mdcluster.failover.model.records import (
-    CLAIMS_KEY,
-    FATAL_KEY,
-    MIGRATION_KEY,
-    TRANSIENT_KEY,
-    USERS_KEY,
     Assignment,
     HostSetup,
     Job,
@@ -49,6 +46,16 @@ from mdcluster.handlers.failover.launcher import POLL_S, Launcher
 from mdcluster.handlers.failover.queries import HostQueries
 from mdcluster.handlers.failover.replacement import Replacer
 from mdcluster.mesh.mesh import Mesh
+from mdcluster.runtime.calls import (
+    FAILOVER_ADDRESS_CHECK,
+    FAILOVER_CHECK,
+    FAILOVER_LAYER_CHECK,
+    FAILOVER_MIGRATION_CHECK,
+    FAILOVER_NFS_CHECK,
+    FAILOVER_PROGRAM_CHECK,
+    FAILOVER_STACK,
+    FAILOVER_USERS,
+)
 from mdcluster.runtime.loop import Runtime
 from mdcluster.scheduling.tasks import start_job, start_monitor
 
@@ -63,6 +70,8 @@ LINGER_S: Final = 30.0
 follows."""
 RETRY_S: Final = 0.2
 QUIET_ATTEMPTS: Final = 5
+A = TypeVar("A")
+R = TypeVar("R")
 
 
 class AgentLink:
@@ -97,14 +106,15 @@ class AgentLink:
             self.publish()
 
         runtime.on_cluster_stored = on_cluster_stored
-        runtime.remote_calls.methods["failover_check"] = self._on_check
-        runtime.remote_calls.methods["failover_address_check"] = self._on_address_check
-        runtime.remote_calls.methods["failover_stack"] = self.queries.on_stack
-        runtime.remote_calls.methods["failover_nfs_check"] = self.queries.on_nfs_check
-        runtime.remote_calls.methods["failover_program_check"] = self.queries.on_program_check
-        runtime.remote_calls.methods["failover_layer_check"] = self._on_layer_check
-        runtime.remote_calls.methods["failover_users"] = self._on_users
-        runtime.remote_calls.methods["failover_migration_check"] = self._on_migration_check
+        calls = runtime.remote_calls
+        calls.serve(FAILOVER_CHECK, self._on_check)
+        calls.serve(FAILOVER_ADDRESS_CHECK, self._on_address_check)
+        calls.serve(FAILOVER_STACK, self.queries.on_stack)
+        calls.serve(FAILOVER_NFS_CHECK, self.queries.on_nfs_check)
+        calls.serve(FAILOVER_PROGRAM_CHECK, self.queries.on_program_check)
+        calls.serve(FAILOVER_LAYER_CHECK, self._on_layer_check)
+        calls.serve(FAILOVER_USERS, self._on_users)
+        calls.serve(FAILOVER_MIGRATION_CHECK, self._on_migration_check)
         runtime.route(ControlServices, self._on_order)
         runtime.route(AllowServices, self._on_lease)
         runtime.route(RebootHost, self._on_reboot)
@@ -375,44 +385,42 @@ class AgentLink:
 
         async def check(spec: Spec) -> Iterable[model.Unfitness]:
             try:
-                question = {**to_json(spec), FATAL_KEY: True}
-                texts = await asyncio.wait_for(self._ask(question), CHECK_TIMEOUT_S)
+                asking = self._ask(questions.FATAL_PROBLEMS, spec)
+                texts = await asyncio.wait_for(asking, CHECK_TIMEOUT_S)
             except TimeoutError:
                 texts = [f"its check does not end; see {self._launcher.log_hint}"]
+            except MdclusterError as error:
+                texts = [str(error)]
             return [model.Unfitness(keys[spec.name], clipped(text)) for text in texts[:1]]
 
         of_guests = self.guest_checks.start_problems()
         found = await asyncio.gather(*map(check, self._candidacies()), of_guests)
         return tuple(one for some in found for one in some)
 
-    async def _on_check(self, _: NodeId, argument: str) -> list[str]:
-        return await self._check(self._asked_spec(argument))
+    async def _on_check(self, _: NodeId, services: model.Services) -> list[str]:
+        return await self._check(self._asked_spec(services))
 
-    async def _on_layer_check(self, _: NodeId, argument: str) -> list[str]:
-        return await self.queries.layer_warnings(self._asked_spec(argument))
+    async def _on_layer_check(self, _: NodeId, services: model.Services) -> list[str]:
+        return await self.queries.layer_warnings(self._asked_spec(services))
 
-    async def _on_address_check(self, _: NodeId, argument: str) -> list[str]:
+    async def _on_address_check(self, _: NodeId, services: model.Services) -> list[str]:
         try:
-            answer = await self._start_and_ask({CLAIMS_KEY: self._asked_spec(argument)})
+            return await self._start_and_ask(questions.ADDRESS_CLAIMS, self._asked_spec(services))
         except TimeoutError:  # The check of the services reports a silent agent.
             return []
-        # An agent of 0.8 or older takes the question for a check, and answers with a list.
-        return list(answer[CLAIMS_KEY]) if isinstance(answer, dict) else []
 
-    def _asked_spec(self, argument: str) -> Spec:
-        try:
-            asked = from_json(model.Services, json.loads(argument), "services", strict=False)
-        except (ValueError, RecursionError):
-            raise MdclusterError("the services to check are not valid JSON") from None
+    def _asked_spec(self, asked: model.Services) -> Spec:
         return _spec(asked, (self._name_of(x.array) for x in asked.volumes))
 
     async def _check(self, spec: Spec) -> list[str]:
         try:
-            return list(await self._start_and_ask(spec))
+            return await self._start_and_ask(questions.PROBLEMS, spec)
         except TimeoutError:
             return [f"the failover agent does not answer; see {self._launcher.log_hint}"]
+        except MdclusterError as error:
+            return [str(error)]
 
-    async def _start_and_ask(self, question: object) -> Any:
+    async def _start_and_ask(self, question: Question[A, R], argument: A) -> R:
         """Start the agent if necessary, and return its answer to the question.
 
         Raise TimeoutError if the agent does not answer in time.
@@ -421,32 +429,29 @@ class AgentLink:
         self.publish()
         try:
             async with asyncio.timeout(CHECK_TIMEOUT_S):
-                return await self._ask(question)
+                return await self._ask(question, argument)
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, self._forget_check)
 
-    async def _on_migration_check(self, caller: NodeId, argument: str) -> str:
-        failover, _, peer = argument.partition("/")
+    async def _on_migration_check(self, caller: NodeId, move: Move) -> str | None:
         cluster = self._node.stable_state.cluster
         # The agent connects to the peer as root, so it must be one of the cluster's own nodes.
-        if not (cluster.voter(caller) and cluster.voter_named(peer)):
+        if not (cluster.voter(caller) and cluster.voter_named(move.peer)):
             raise MdclusterError("guests migrate only between voters")
         try:
-            question = {MIGRATION_KEY: [failover, peer]}
-            answer = await asyncio.wait_for(self._ask(question), MIGRATION_CHECK_TIMEOUT_S)
+            asking = self._ask(questions.MIGRATION_OBSTACLE, move)
+            return await asyncio.wait_for(asking, MIGRATION_CHECK_TIMEOUT_S)
         except TimeoutError:
             raise MdclusterError("the failover agent does not answer") from None
-        return str(answer[MIGRATION_KEY]) if isinstance(answer, dict) else ""
 
     async def _on_users(self, _: NodeId, failover: str) -> list[str]:
         if failover not in self._jobs:
             return []
         try:
-            answer = await asyncio.wait_for(self._ask({USERS_KEY: failover}), USERS_TIMEOUT_S)
+            asking = self._ask(questions.OTHER_USERS, failover)
+            users = await asyncio.wait_for(asking, USERS_TIMEOUT_S)
         except TimeoutError:
             return [f"the search for other users does not end; see {self._launcher.log_hint}"]
-        # An agent of 0.7 takes the question for a check, and answers with a list.
-        users: list[str] = answer[USERS_KEY] if isinstance(answer, dict) else []
         if len(users) > USERS_NAMED_MAX:
             return [*users[:USERS_NAMED_MAX], f"{len(users) - USERS_NAMED_MAX} more"]
         return users
@@ -463,10 +468,9 @@ class AgentLink:
         ):
             return Transient()
         with suppress(TimeoutError):
-            answer = await asyncio.wait_for(self._ask({TRANSIENT_KEY: name}), USERS_TIMEOUT_S)
-            # An agent of 0.8 or older takes the question for a check, and answers with a list.
-            if isinstance(answer, dict) and answer[TRANSIENT_KEY] is not None:
-                return from_json(Transient, answer[TRANSIENT_KEY], "transient", strict=False)
+            asking = self._ask(questions.TRANSIENT, name)
+            if (transient := await asyncio.wait_for(asking, USERS_TIMEOUT_S)) is not None:
+                return transient
         raise MdclusterError(
             f"the failover agent cannot examine {name}; see {self._launcher.log_hint}"
         )
@@ -487,13 +491,23 @@ class AgentLink:
                 found.append(await self.queries.difference(spec, compare))
         return tuple(filter(None, found))
 
-    async def _ask(self, question: object) -> Any:
+    async def _ask(self, question: Question[A, R], argument: A) -> R:
+        """Return the agent's answer, or raise `MdclusterError` if it cannot be read."""
+        try:
+            return question.answer.read(await self._exchange(question.request.write(argument)))
+        except ProtocolError:
+            hint = self._launcher.log_hint
+            raise MdclusterError(
+                f"the failover agent's answer cannot be read; see {hint}"
+            ) from None
+
+    async def _exchange(self, request: object) -> object:
         while True:
             await self._is_connected.wait()
             with suppress(OSError, ValueError):  # The agent is being replaced.
                 reader, writer = await asyncio.open_unix_connection(self._mailbox.socket)
                 with closing(writer):
-                    writer.write(json_line(question))
+                    writer.write(json_line(request))
                     return json.loads(await reader.read())
             await asyncio.sleep(RETRY_S)
 

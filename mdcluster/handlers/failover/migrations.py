@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from typing import Final
+from typing import Final, TypeVar
 
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.failover import Failover, Mode, Stage
@@ -10,11 +10,14 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.failover.migration import obstacle
 from mdcluster.errors import MdclusterError
-from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.failover.model.questions import Move
+from mdcluster.runtime.calls import FAILOVER_MIGRATION_CHECK, GUESTS_ARRIVAL_CHECK
+from mdcluster.runtime.remote import RemoteCall, RemoteCalls
 
 log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 60.0
+A = TypeVar("A")
 
 
 def _has_live_guests(failover: Failover) -> bool:
@@ -25,29 +28,29 @@ def _has_live_guests(failover: Failover) -> bool:
 
 async def why_impossible(
     calls: RemoteCalls, cluster: ClusterState, failover: Failover, target: str
-) -> str:
-    """Return why the guests could not migrate to `target`, or '' if nothing prevents it. With an
-    empty `target`, return a reason only if they could migrate to none of the candidates.
+) -> str | None:
+    """Return why the guests could not migrate to `target`, or None if nothing prevents it. With
+    an empty `target`, return a reason only if they could migrate to none of the candidates.
 
     A silent node is no obstacle, since a migration that fails stops nothing.
     """
     if failover.migration or not (failover.ownership and _has_live_guests(failover)):
-        return ""
+        return None
     if why := obstacle(failover.config.services):
         return why
     owner = failover.ownership.owner.node
 
-    async def ask(node: NodeId | None, method: str, argument: str) -> str:
+    async def ask(node: NodeId | None, call: RemoteCall[A, str | None], argument: A) -> str | None:
         try:
-            return str(await calls.call(node, method, argument, _TIMEOUT_S)) if node else ""
+            return await calls.call(node, call, argument, _TIMEOUT_S) if node else None
         except MdclusterError as error:
             log.warning("cannot check a migration: %s", error)
-            return ""
+            return None
 
-    async def problem(peer: Voter) -> str:
+    async def problem(peer: Voter) -> str | None:
         sending, receiving = await asyncio.gather(
-            ask(owner, "failover_migration_check", f"{failover.key}/{peer.name}"),
-            ask(peer.node, "guests_arrival_check", failover.key),
+            ask(owner, FAILOVER_MIGRATION_CHECK, Move(failover.key, peer.name)),
+            ask(peer.node, GUESTS_ARRIVAL_CHECK, failover.key),
         )
         return sending or (receiving and f"on {peer.name}, {receiving}")
 
@@ -55,4 +58,4 @@ async def why_impossible(
     found = await asyncio.gather(
         *(problem(x) for x in peers if is_candidate(cluster, failover, x.name))
     )
-    return "; ".join(dict.fromkeys(found)) if all(found) else ""
+    return "; ".join(filter(None, dict.fromkeys(found))) if found and all(found) else None

@@ -31,7 +31,7 @@ class HostQueries:
     """Answers the questions about this host's mounts, LUKS and LVM devices, NFS settings, and start
     and stop programs.
 
-    The `on_` methods are remote calls, whose argument has one item on each line.
+    The `on_` methods are remote calls.
     """
 
     def __init__(
@@ -41,12 +41,10 @@ class HostQueries:
         transient: Callable[[str], Awaitable[Transient]],
     ) -> None:
         self._setup, self._candidacies, self._transient = setup, candidacies, transient
-        self._unanswered = set[
-            str
-        ]()  # the failovers that the agent has failed to examine last time
+        self._unanswered = set[str]()  # the failovers that the agent could not examine last time
 
-    async def on_stack(self, _: NodeId, arrays: str) -> Stack:
-        names, found = arrays.splitlines(), Stack()
+    async def on_stack(self, _: NodeId, names: Sequence[str]) -> Stack:
+        found = Stack()
         if names and not self._setup().is_embedded:
             ignored = await self._transient(names[0])
             found = await self._stack(names, names[0], ignored)
@@ -96,10 +94,10 @@ class HostQueries:
             lambda: find_stack(_ROOT, {x: array_device(_ROOT, x) for x in arrays}, ignored)
         )
 
-    async def on_nfs_check(self, _: NodeId, mount_points: str) -> list[str]:
-        return await self._nfs_warnings(mount_points.splitlines())
+    async def on_nfs_check(self, _: NodeId, mount_points: Sequence[str]) -> list[str]:
+        return await self._nfs_warnings(mount_points)
 
-    async def on_program_check(self, _: NodeId, _argument: str) -> list[str]:
+    async def on_program_check(self, _: NodeId, _argument: None) -> list[str]:
         setup = self._setup()
         programs = setup.start_program, setup.stop_program
         return await asyncio.to_thread(list, interpreter_problems(*programs))

@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
+from enum import StrEnum
 from typing import Final
 
-from mdcluster.control.json_records import from_json
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.failover import Services
 from mdcluster.core.rules.geometry import mirror_sets
@@ -13,6 +13,7 @@ from mdcluster.errors import MdclusterError
 from mdcluster.failover.model.stacks import MOUNT_FIRST, Stack
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.metadata.device import DeviceReader
+from mdcluster.runtime.calls import FAILOVER_STACK
 from mdcluster.status.views import node_names
 
 _TIMEOUT_S: Final = 15.0
@@ -21,7 +22,14 @@ _LABEL_SECTORS: Final = 4
 """LVM's label is in one of the first four sectors."""
 _ISO_ID_AT: Final = 32769
 _HEAD_BYTES: Final = 36 << 10
-_PARTITIONS: Final = "partitions"
+
+
+class Content(StrEnum):
+    """The kinds of content that keep an array from being mounted as a whole."""
+
+    LUKS = "LUKS"
+    LVM = "LVM"
+    PARTITIONS = "partitions"
 
 
 async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
@@ -34,12 +42,9 @@ async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
     owners = [one.node for state in states if not state.sync_only for one in state.running]
     if not owners:
         return Stack()
-    arrays = "\n".join(state.name for state in states)
+    arrays, calls = [state.name for state in states], node.runtime.remote_calls
     try:
-        reply = await node.runtime.remote_calls.call(
-            owners[0], "failover_stack", arrays, _TIMEOUT_S
-        )
-        found = from_json(Stack, reply, "stack", strict=False)
+        found = await calls.call(owners[0], FAILOVER_STACK, arrays, _TIMEOUT_S)
     except MdclusterError as error:
         found = Stack(problems=(str(error),))
     name = node_names(node.view_without_waits()).get(owners[0], owners[0])
@@ -68,21 +73,21 @@ async def unmanaged_layers(node: NodeAccess, services: Services) -> AsyncIterato
         state = node.array(volume.array)
         if volume.mount_point or any(one.array == volume.array for one in services.array_parts):
             continue
-        if (kind := await _lowest_layer(node, state)) not in ("", _PARTITIONS):
+        if (kind := await _lowest_layer(node, state)) in (Content.LUKS, Content.LVM):
             yield f"{state.name} holds {kind}, which the failover opens only with --mount=auto"
 
 
-async def _lowest_layer(node: NodeAccess, state: ArrayState) -> str:
+async def _lowest_layer(node: NodeAccess, state: ArrayState) -> Content | None:
     # With the embedded driver, the start program decides how to mount an array.
-    return layer_name(await _first_sectors(node, state)) if node.driver.outlives_daemon else ""
+    return layer_name(await _first_sectors(node, state)) if node.driver.outlives_daemon else None
 
 
-def layer_name(head: bytes) -> str:
+def layer_name(head: bytes) -> Content | None:
     if head.startswith(b"LUKS\xba\xbe"):
-        return "LUKS"
+        return Content.LUKS
     if any(head.startswith(b"LABELONE", at * _SECTOR_BYTES) for at in range(_LABEL_SECTORS)):
-        return "LVM"
-    return _PARTITIONS if _has_partitions(head) else ""
+        return Content.LVM
+    return Content.PARTITIONS if _has_partitions(head) else None
 
 
 def _has_partitions(head: bytes) -> bool:

@@ -5,6 +5,7 @@ from typing import Final
 
 from mdcluster.core.model.failover import Failover, Mode, Stage
 from mdcluster.errors import MdclusterError
+from mdcluster.runtime.calls import FAILOVER_USERS
 from mdcluster.runtime.remote import RemoteCalls
 
 log = logging.getLogger(__name__)
@@ -16,15 +17,13 @@ _LIVE_STAGES: Final = (Stage.STARTING, Stage.RUNNING)
 async def other_users(calls: RemoteCalls, failover: Failover) -> list[str]:
     """Ask the owner which programs, mounts and loop devices use the arrays besides the services.
 
-    An owner that is silent, or too old for the question, gives an empty list, so the move goes
-    ahead.
+    An owner that is silent gives an empty list, so the move goes ahead.
     """
     ownership = failover.ownership
     if not ownership or ownership.stage not in _LIVE_STAGES or failover.mode is not Mode.AUTOMATIC:
         return []
     try:
-        users = await calls.call(ownership.owner.node, "failover_users", failover.key, _TIMEOUT_S)
+        return await calls.call(ownership.owner.node, FAILOVER_USERS, failover.key, _TIMEOUT_S)
     except MdclusterError as error:
         log.warning("cannot ask the owner of a failover for its other users: %s", error)
         return []
-    return list(users)

@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 
-from mdcluster.control.json_records import from_json
 from mdcluster.core.events import SelfChecked
 from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.feature_table import Feature
@@ -20,6 +19,7 @@ from mdcluster.core.rules.forecast.conditions import checks_of
 from mdcluster.core.rules.forecast.facts import FACTS_EXPIRE_MS, NodeFacts, Situation
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError
+from mdcluster.runtime.calls import FORECAST_FACTS, FORECAST_FACTS_CHANGED
 from mdcluster.runtime.loop import Runtime
 from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.status.views import array_states
@@ -30,8 +30,6 @@ _SHORT_TICKS_MAX: Final = 50
 _FETCH_INTERVAL_MS: Final = 50_000
 _CALL_TIMEOUT_S: Final = 2.0
 _WAIT_MAX_S: Final = 30
-_FETCH: Final = "forecast_facts"
-_CHANGED: Final = "forecast_facts_changed"
 
 
 class FactSource(Protocol):
@@ -66,7 +64,8 @@ class FactExchange:
         self._announced: NodeFacts | None = None
         self._checks = Checks()
         self._short_ticks = 0
-        runtime.remote_calls.methods |= {_FETCH: self._on_fetch, _CHANGED: self._on_changed}
+        runtime.remote_calls.serve(FORECAST_FACTS, self._on_fetch)
+        runtime.remote_calls.serve(FORECAST_FACTS_CHANGED, self._on_changed)
 
     def facts(self) -> dict[str, NodeFacts]:
         """Return each voter's unexpired facts (its settings, and the defects that its self-checks
@@ -167,23 +166,21 @@ class FactExchange:
         self._tell_core()
         if self._is_checking and (facts := self._own()) != self._announced:
             self._announced, view = facts, self._view()
-            call = self._runtime.remote_calls.call
-            calls = (call(x, _CHANGED, "", _CALL_TIMEOUT_S) for x in view.up - view.suspects)
-            await asyncio.gather(*calls, return_exceptions=True)
+            peers, calls = view.up - view.suspects, self._runtime.remote_calls
+            await calls.call_each(peers, FORECAST_FACTS_CHANGED, None, _CALL_TIMEOUT_S)
 
     async def _fetch(self, node: NodeId, wait_s: int = 0) -> None:
         incarnation, calls = self._runtime.incarnations.get(node), self._runtime.remote_calls
         with suppress(MdclusterError):
-            answer = await calls.call(node, _FETCH, str(wait_s), wait_s + _CALL_TIMEOUT_S)
-            facts = answer and from_json(NodeFacts, answer, "facts", strict=False)
-            self._copies[node] = _Copy(facts or None, incarnation, boottime_ms())
+            facts = await calls.call(node, FORECAST_FACTS, wait_s, wait_s + _CALL_TIMEOUT_S)
+            self._copies[node] = _Copy(facts, incarnation, boottime_ms())
 
-    async def _on_fetch(self, _caller: NodeId, wait_s: str) -> NodeFacts | None:
-        if self._is_checking and wait_s.isdecimal() and float(wait_s):
-            await self.source.renew(min(float(wait_s), _WAIT_MAX_S))
+    async def _on_fetch(self, _caller: NodeId, wait_s: int) -> NodeFacts | None:
+        if self._is_checking and wait_s > 0:
+            await self.source.renew(min(wait_s, _WAIT_MAX_S))
         return self.source.facts()
 
-    async def _on_changed(self, caller: NodeId, _argument: str) -> None:
+    async def _on_changed(self, caller: NodeId, _argument: None) -> None:
         if self._view().cluster.voter(caller):
             await self._fetch(caller)
 

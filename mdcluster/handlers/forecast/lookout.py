@@ -25,13 +25,13 @@ from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers.forecast.monitor import ForecastMonitor, compute, is_small
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests.change_request import ChangeRequest, Changes
+from mdcluster.runtime.calls import FORECAST_DISK
 from mdcluster.status.forecast import risks, situations
 from mdcluster.status.forecast.words import no_quorum
 
 _RENEWAL_WAIT_S: Final = 10
 _ELECTION_WAIT_S: Final = 5.0
 _DISK_TIMEOUT_S: Final = 5.0
-_DISK_METHOD: Final = "forecast_disk"
 _STRANDING: Final = (Obstacle.UNUSABLE_COPY, Obstacle.UNFIT, Obstacle.UNRECORDED)
 """The obstacles that a move meets only after it has stopped the services on the old owner.
 With any other obstacle, the writer does not stop the services at all."""
@@ -43,7 +43,7 @@ array, and a warning would discourage the repair."""
 class Lookout:
     def __init__(self, node: NodeAccess, monitor: ForecastMonitor) -> None:
         self._node, self.monitor = node, monitor
-        node.runtime.remote_calls.methods[_DISK_METHOD] = self._can_read
+        node.runtime.remote_calls.serve(FORECAST_DISK, self._can_read)
 
     async def review(self, requests: Changes, *, force: bool) -> list[str]:
         """Return a warning for each risk that these changes would add.
@@ -193,7 +193,7 @@ class Lookout:
         async def lacks_disk(node: NodeId | None, name: str) -> bool:
             if node and node != owner and name in (failover.config.nodes or (name,)):
                 with suppress(MdclusterError):
-                    return not await calls.call(node, _DISK_METHOD, path, _DISK_TIMEOUT_S)
+                    return not await calls.call(node, FORECAST_DISK, path, _DISK_TIMEOUT_S)
             return False
 
         answers = await asyncio.gather(*(lacks_disk(x.node, x.name) for x in cluster.voters))

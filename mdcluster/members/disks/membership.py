@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId, NodeId
@@ -23,17 +23,16 @@ from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.members.disks.access import DiskAccess
 from mdcluster.members.errors import MembersError
-from mdcluster.members.marks import Mark, shows_mark, users_of, write_mark
+from mdcluster.members.marks import Mark, MarkRequest, shows_mark, users_of, write_mark
 from mdcluster.scheduling.clock import boottime_ms
 
-MARK_METHOD: Final = "mark_member"
 PARALLEL_CALLS: Final = 16
 TIMEOUTS_MAX: Final = 4
 """After this many timeouts within `write_deadline_ms`, a node is asked only about twins.
 A node whose storage hangs would otherwise delay its failover by one timeout for each array."""
 
-CallNode = Callable[[NodeId, str, str, float], Awaitable[Any]]
-"""The signature of `RemoteCalls.call`."""
+CallNode = Callable[[NodeId, MarkRequest, float], Awaitable[Mark | None]]
+"""Calls `mark_member` on a node, with a deadline in seconds. It may raise `MdclusterError`."""
 
 
 class CloneError(MembersError):
@@ -77,10 +76,10 @@ class Membership:
         """Drop the marks that still wait for a thread, as they could overwrite a leave record."""
         self._is_exiting = True
 
-    async def mark_member(self, _caller: NodeId, argument: str) -> list[int] | None:
-        """Mark the member "ARRAY DEVICE". Return None if this node cannot say which disk it is."""
-        disks, (array, _, name) = self._disks, argument.partition(" ")
-        state, device = disks.state(ArrayId(array)), DeviceId(name)
+    async def mark_member(self, _caller: NodeId, request: MarkRequest) -> Mark | None:
+        """Mark the member. Return None if this node cannot say which disk it is."""
+        disks, (array, device) = self._disks, request
+        state = disks.state(array)
         member, path = state.member(device), disks.registry.path_of(device)
         attached = disks.in_use_by(state.uuid).get(device)
         identity = attached or self._last_attached.get(device)
@@ -106,8 +105,7 @@ class Membership:
             return write_mark(seen, disks.me, self._series, next(self._numbers), check)
 
         with suppress(MdclusterError):
-            if mark := await disks.workers.run(f"{path} (mark)", self._mark_deadline_ms, write):
-                return list(mark)
+            return await disks.workers.run(f"{path} (mark)", self._mark_deadline_ms, write)
         return None
 
     def _was_used_here(self, seen: DeviceScan) -> bool:
@@ -193,7 +191,7 @@ class Membership:
         used = [seen for seen in same if users_of(seen) and self._is_current(state, member, seen)]
         nodes = twins.nodes_to_ask(state, [x for seen in used for x in users_of(seen)], disks.me)
         found = [seen for seen in used if self._was_used_here(seen)] or (
-            await self._find_marked(nodes, f"{state.uuid} {device}", same)
+            await self._find_marked(nodes, MarkRequest(state.uuid, device), same)
         )
         if isinstance(found, _NoMark):
             known = tuple(seen.path for seen in used if registry.is_known_clone(seen))
@@ -227,10 +225,10 @@ class Membership:
         return not is_accepted and _version(seen) >= min_current_version(state, member, on_members)
 
     async def _find_marked(
-        self, nodes: Sequence[NodeId], argument: str, same: Sequence[DeviceScan]
+        self, nodes: Sequence[NodeId], request: MarkRequest, same: Sequence[DeviceScan]
     ) -> list[DeviceScan] | _NoMark:
         """Return the disks that show a new mark of one of the nodes."""
-        mark = await self._new_mark(nodes, argument, skips_slow=len(same) == 1)
+        mark = await self._new_mark(nodes, request, skips_slow=len(same) == 1)
         if isinstance(mark, _NoMark):
             return mark
         run, deadline_ms = self._disks.workers.run, self._disks.timing.probe_deadline_ms
@@ -239,11 +237,11 @@ class Membership:
         if found := list(itertools.compress(same, shown)):
             return found
         # If that daemon has exited meanwhile, its leave record has replaced the mark.
-        again = await self._new_mark(nodes, argument, skips_slow=len(same) == 1)
+        again = await self._new_mark(nodes, request, skips_slow=len(same) == 1)
         return [] if isinstance(again, Mark) and again.series == mark.series else _NoMark.NOT_NOW
 
     async def _new_mark(
-        self, nodes: Sequence[NodeId], argument: str, *, skips_slow: bool
+        self, nodes: Sequence[NodeId], request: MarkRequest, *, skips_slow: bool
     ) -> Mark | _NoMark:
         deadline_s = self._disks.timing.probe_deadline_ms / 1000
         result = _NoMark.NOBODY
@@ -252,21 +250,19 @@ class Membership:
                 for node in (one for one in nodes if one != self._disks.me):
                     with suppress(MdclusterError):
                         is_skipped = skips_slow and self._is_slow(node)
-                        if not is_skipped and (mark := await self._mark_of(node, argument)):
+                        if not is_skipped and (mark := await self._mark_of(node, request)):
                             return mark
                         result = _NoMark.NOT_NOW
         except TimeoutError:
             return _NoMark.NOT_NOW
         return result
 
-    async def _mark_of(self, node: NodeId, argument: str) -> Mark | None:
+    async def _mark_of(self, node: NodeId, request: MarkRequest) -> Mark | None:
         assert self._call is not None
         deadline_s = self._disks.timing.probe_deadline_ms / 1000
         mark, began_ms = None, boottime_ms()
         try:
-            match await self._call(node, MARK_METHOD, argument, deadline_s):
-                case [int(block), int(series), int(number)]:
-                    mark = Mark(block, series, number)
+            mark = await self._call(node, request, deadline_s)
         finally:
             if mark is None and boottime_ms() - began_ms >= self._mark_deadline_ms:
                 self._timeouts_ms[node].append(boottime_ms())

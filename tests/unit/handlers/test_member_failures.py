@@ -61,11 +61,14 @@ class Node:
     """One node's record of failures, with a fake clock and fake peers."""
 
     def __init__(self):
-        self.now_s, self.methods, self.peer_answer = 1, {}, ""
+        self.now_s, self.peer_answer = 1, None
         self.failures = MemberFailures(self, kit.view, ())
 
-    async def call(self, *_):
-        return self.peer_answer
+    def serve(self, _call, handler):
+        self.answer = handler
+
+    async def call_each(self, *_):
+        return [self.peer_answer]
 
     def see(self, why, after_s=0):
         self.now_s += after_s
@@ -88,12 +91,12 @@ async def test_the_first_error_of_the_last_incident_is_kept_until_the_member_ret
     node.see("survived")
     node.see(f"{DISK.device} is gone", after_s=300)
     node.see("a consequence", after_s=1)
-    cause, ask = "seen by n0: the disk is gone", node.methods["member_error"]
+    cause, ask = "seen by n0: the disk is gone", node.answer
     assert node.apply(GOOD, failed()) == [(cause, 1)]
     node.see("a failed re-add", after_s=86_400)
     assert await ask("n1", DISK.device) == cause
     assert node.apply(failed(), GOOD) == [(cause, 1)]
-    assert await ask("n1", DISK.device) == ""
+    assert await ask("n1", DISK.device) is None
 
 
 async def test_a_second_failure_counts_even_if_this_node_missed_the_re_add(node):

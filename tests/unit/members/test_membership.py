@@ -21,7 +21,7 @@ from mdcluster.members import write_trial
 from mdcluster.members.discovery import device_scan
 from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.disks import membership
-from mdcluster.members.marks import shows_mark, write_mark
+from mdcluster.members.marks import MarkRequest, shows_mark, write_mark
 from mdcluster.members.slots import area_layout
 from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, Host
@@ -55,10 +55,10 @@ class Pair:
     def restore_path(self):
         self.member.symlink_to(self.luns / "a")
 
-    async def call(self, node, _method, argument, _deadline_s):
+    async def call(self, node, request, _deadline_s):
         if not self.is_connected or node != kit.NODES[1]:
             raise MdclusterError("its daemon is not connected")
-        return await self.owner.members.membership.mark_member(kit.NODES[0], argument)
+        return await self.owner.members.membership.mark_member(kit.NODES[0], request)
 
     async def commit(self, host, state, seq=4):
         host.set_entry(entry := kit.entry(state, seq))
@@ -208,7 +208,7 @@ async def test_no_mark_is_written_where_it_could_destroy_something(pair, monkeyp
     else:
         monkeypatch.setattr(membership, "boottime_ms", iter([0, 3_600_000]).__next__)
     before = path.read_bytes()
-    assert await disks.membership.mark_member(kit.NODES[0], f"{ARRAY} {DEVICE}") is None
+    assert await disks.membership.mark_member(kit.NODES[0], MarkRequest(ARRAY, DEVICE)) is None
     assert path.read_bytes() == before
 
 

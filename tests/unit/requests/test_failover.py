@@ -24,12 +24,13 @@ from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.failover.model.mount_warnings import mount_warnings
 from mdcluster.failover.model.stacks import Stack
-from mdcluster.handlers.failover.candidates import arguments, warnings
+from mdcluster.handlers.failover.candidates import portions, warnings
 from mdcluster.handlers.failover.commands import FailoverCommands
 from mdcluster.handlers.failover.configuring import Checked, Configurator
 from mdcluster.handlers.failover.goals import Goal
 from mdcluster.metrics.snapshot import metric_families
 from mdcluster.requests.failover import arrays_to_search, new_config
+from mdcluster.runtime.calls import FAILOVER_ADDRESS_CHECK, FAILOVER_CHECK
 from mdcluster.status import views
 from mdcluster.status.failover.cures import adapt_wait
 from mdcluster.status.failover.reports import infos
@@ -195,13 +196,13 @@ def test_only_the_same_mount_point_is_refused():
         warned("--mount=/srv/a", mounted(LOGS, "/srv/a"))
 
 
-async def test_only_a_new_address_is_probed_and_an_older_daemon_is_passed_over():
+async def test_only_a_new_address_is_probed_and_a_silent_daemon_is_passed_over():
     config = new_config(typed("--address=192.0.2.10/24 --candidates=n0,n1"), view())
-    answers = [MdclusterError("upgrade it"), ["it is in use"]]
+    answers = [MdclusterError("it is not connected"), ["it is in use"]]
     probe = AsyncMock(side_effect=answers)
 
     async def call(_node, method, *_):
-        return await probe() if method == "failover_address_check" else []
+        return await probe() if method is FAILOVER_ADDRESS_CHECK else []
 
     calls = Mock(call=call)
     assert await warnings(calls, view(model.Failover(config)).cluster, config) == []
@@ -246,6 +247,10 @@ def test_a_stack_that_cannot_move_is_refused():
 def test_failover_needs_level_7():
     with pytest.raises(RequestError, match="needs feature level 7"):
         new_config(typed(""), view(level=6))
+
+
+def arguments(services):
+    return [*map(FAILOVER_CHECK.argument.write, portions(services))]
 
 
 def test_a_large_group_is_checked_in_parts():

@@ -27,10 +27,11 @@ from mdcluster.failover.model.records import HostSetup, Spec, Transient
 from mdcluster.failover.model.records import Volume as AgentVolume
 from mdcluster.failover.model.stacks import Outsider, Stack
 from mdcluster.handlers.failover import queries
-from mdcluster.handlers.failover.candidates import arguments
+from mdcluster.handlers.failover.candidates import portions
 from mdcluster.handlers.failover.live_changes import interruptions
 from mdcluster.handlers.failover.stacks import layer_name
 from mdcluster.requests.failover import new_config
+from mdcluster.runtime.calls import FAILOVER_CHECK
 from mdcluster.tools.cli import failover, grammar
 from mdcluster.wire.schema import STR_MAX_BYTES
 from tests.support.largest_array import uuid
@@ -120,7 +121,11 @@ def test_a_partition_and_further_subvolumes_are_recorded(mounted):
 
 def test_a_partition_table_is_told_from_a_boot_sector():
     table = bytes(446) + bytes([0, 0, 0, 0, 0xEE]).ljust(64, b"\0") + b"\x55\xaa"
-    assert [*map(layer_name, (table, b"\xeb" + table[1:], table[:511]))] == ["partitions", "", ""]
+    assert [*map(layer_name, (table, b"\xeb" + table[1:], table[:511]))] == [
+        "partitions",
+        None,
+        None,
+    ]
 
 
 @pytest.mark.parametrize("mounts", [(BOUND,), (WHOLE, BOUND, "tmpfs / /srv/a/sub rw tmpfs rw")])
@@ -216,7 +221,7 @@ def test_the_dry_run_says_what_would_restart(mounted):
 
 def test_each_bind_mount_of_a_large_group_is_checked_with_its_file_system():
     binds = tuple(Bind(f"/srv/a/{n}", f"/opt/{n}" + "x" * 90) for n in range(8))
-    parts = arguments(replace(RECORDED, binds=binds))
+    parts = [*map(FAILOVER_CHECK.argument.write, portions(replace(RECORDED, binds=binds)))]
     assert max(map(len, parts)) <= STR_MAX_BYTES
     assert sum('"/srv/a"' in part and "/opt/" in part for part in parts) == len(binds)
 

@@ -55,6 +55,7 @@ from mdcluster.tools.monitor.reminders import INTERVAL_MS, Reminders
 from mdcluster.tools.render.forecast import what_if_text
 from tests.support.failover_host import FakeHost
 from tests.support.failover_rig import SPEC, SYSTEMD
+from tests.support.remote_calls import LinkedCalls
 from tests.unit.control.samples import STATUS
 from tests.unit.core.samples import ARRAY, N1, N2, N3, A, running_array
 from tests.unit.requests import kit
@@ -216,7 +217,7 @@ async def test_a_drain_during_an_election_is_reviewed_after_it():
         seen.append(given)
 
     node = SimpleNamespace(
-        runtime=SimpleNamespace(remote_calls=SimpleNamespace(methods={})),
+        runtime=SimpleNamespace(remote_calls=LinkedCalls("", {})),
         view_without_waits=lambda: given,
         next_event=elect,
     )
@@ -274,7 +275,7 @@ def three_nodes(*running, exclusive=False, **facts):
 
 async def warnings_of(situation, change):
     node = SimpleNamespace(
-        runtime=SimpleNamespace(remote_calls=SimpleNamespace(methods={})),
+        runtime=SimpleNamespace(remote_calls=LinkedCalls("", {})),
         view_without_waits=lambda: situation,
     )
     watching = SimpleNamespace(situation_for_review=lambda: situation, words=words)

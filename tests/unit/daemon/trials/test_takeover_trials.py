@@ -15,6 +15,7 @@ from mdcluster.md.embedded.start_trial import start_problem
 from mdcluster.md.kernel.linux import dm
 from mdcluster.md.kernel.selftest import start_trial
 from mdcluster.members import write_trial
+from mdcluster.runtime.calls import FORECAST_FACTS
 from mdcluster.runtime.journal.store import HardStateRecord, StartRecord, Store
 from mdcluster.runtime.journal.trial import try_journal
 from tests.support.assembled_daemon import assembled_daemon
@@ -80,8 +81,10 @@ def test_a_full_disk_is_a_problem_only_without_the_reserve(store, monkeypatch):
 
 
 async def facts_of(daemon):
-    fetch = daemon.service._core.runtime.remote_calls.methods["forecast_facts"]
-    return await fetch("", "30")
+    core = daemon.service._core
+    return await core.runtime.remote_calls.call(
+        core.node.env.me.node, FORECAST_FACTS, 30, TIMEOUT_S
+    )
 
 
 async def until_facts(daemon, wanted):

@@ -10,6 +10,7 @@ import pytest
 
 from mdcluster.failover.guests import packing, store
 from mdcluster.failover.guests.bundles import Bundle, Contents, Stamp, decode, encode, expanded
+from mdcluster.failover.guests.copies import Offer, OfferedBundle, OfferedSet
 from mdcluster.failover.guests.domain import GuestError
 from tests.support.guest_hosts import GUESTS
 from tests.support.mock_libvirt import guest_xml
@@ -157,7 +158,7 @@ async def test_a_set_that_does_not_match_its_digest_is_not_stored(hosts, digest)
         return encode(Bundle(Stamp(9, 9), Contents(guest_xml("web", "/dev/md/r9"))))
 
     before = b.store.bundles(digest)
-    offer = {"sets": [{"digest": digest, "bundles": [{"guest": "web", "epoch": 9, "serial": 9}]}]}
+    offer = Offer((OfferedSet(digest, (OfferedBundle("web", 9, 9),)),))
     with pytest.raises(GuestError, match="do not match"):
         await b.copies.take(offer, fetch)
     assert b.store.bundles(digest) == before

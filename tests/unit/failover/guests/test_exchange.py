@@ -7,7 +7,6 @@ from unittest.mock import Mock
 import pytest
 
 from mdcluster.config.settings import FailoverSettings, Paths, Settings
-from mdcluster.control.json_records import to_json
 from mdcluster.core.model import failover as model
 from mdcluster.core.rules.failover.guests import with_definitions
 from mdcluster.errors import MdclusterError
@@ -18,6 +17,7 @@ from mdcluster.failover.model.records import DutyProgress, GuestProgress, Report
 from mdcluster.handlers.failover import bundle_exchange
 from mdcluster.handlers.failover.guest_checks import Inspector
 from mdcluster.mesh.roster import LinkState
+from mdcluster.runtime.calls import GUESTS_BUNDLE, BundleRequest
 from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS, SPEC
 from tests.support.mock_libvirt import guest_xml
@@ -29,7 +29,7 @@ NODES = [one.node for one in kit.INCARNATIONS]
 
 class Daemon:
     def __init__(self, host, number, group, peers):
-        self.methods, self.me, self.peers, self.is_deaf = {}, NODES[number], peers, False
+        self.handlers, self.me, self.peers, self.is_deaf = {}, NODES[number], peers, False
         cluster = replace(kit.CLUSTER, failovers=(group,))
         self.array = SimpleNamespace(last_join_epoch=1)
         state = SimpleNamespace(cluster=cluster, entries={"g": None}, array=lambda _: self.array)
@@ -44,10 +44,15 @@ class Daemon:
         )
         peers[self.me] = self
 
-    async def call(self, node, method, argument, _deadline_s):
+    def serve(self, call, handler):
+        self.handlers[call] = handler
+
+    async def call(self, node, call, argument, _deadline_s):
         if self.is_deaf:
             raise MdclusterError("its daemon did not answer")
-        return to_json(await self.peers[node].methods[method](self.me, argument))
+        received = call.argument.read(call.argument.write(argument))
+        result = await self.peers[node].handlers[call](self.me, received)
+        return call.result.read(call.result.write(result))
 
 
 @pytest.fixture
@@ -97,9 +102,11 @@ async def test_a_standby_that_cannot_fetch_calls_its_copy_old(pair, monkeypatch)
 async def test_only_a_voter_gets_a_bundle(pair):
     group, owner, _ = pair
     with pytest.raises(MdclusterError, match="only a voter"):
-        await owner.methods["guests_bundle"]("a spectator", f"g/{group.definitions}/web")
+        await owner.handlers[GUESTS_BUNDLE](
+            "a spectator", BundleRequest("g", group.definitions, "web")
+        )
     with pytest.raises(MdclusterError, match="no such failover"):
-        await owner.methods["guests_bundle"](NODES[1], f"../{group.definitions}/web")
+        await owner.handlers[GUESTS_BUNDLE](NODES[1], BundleRequest("..", group.definitions, "web"))
 
 
 @pytest.mark.parametrize("former_owner", [kit.CLUSTER.voters[0].name, "a third host"])

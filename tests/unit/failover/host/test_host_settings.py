@@ -1,6 +1,5 @@
 """The settings of Clevis, LVM and NFS that would spoil a takeover, on a fake host."""
 
-import json
 from types import SimpleNamespace
 
 import pytest
@@ -92,8 +91,8 @@ async def test_a_devices_file_without_the_groups_device_is_advice(host):
 
 
 async def test_the_command_asks_each_candidate_about_the_layers():
-    async def call(_node, method, argument, _timeout_s):
-        return [str(len(json.loads(argument)["layers"]))] if "layer" in method else []
+    async def call(_node, call, services, _timeout_s):
+        return [str(len(services.layers))] if "layer" in call.name else []
 
     services = model.Services((model.Volume("data"),), layers=(LUKS, LVM))
     cluster = SimpleNamespace(voters=[SimpleNamespace(name="a", node=1)], failovers=())

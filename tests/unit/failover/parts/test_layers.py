@@ -48,7 +48,7 @@ def test_a_stack_that_no_other_host_could_rebuild_has_problems(host):
 
 def test_a_closed_layer_is_known_by_its_first_sectors():
     heads = b"LUKS\xba\xbe", bytes(512) + b"LABELONE", b"XFSB LABELONE", b""
-    assert [*map(layer_name, heads)] == ["LUKS", "LVM", "", ""]
+    assert [*map(layer_name, heads)] == ["LUKS", "LVM", None, None]
 
 
 async def test_the_start_ends_autoactivation_and_can_be_repeated(host):

@@ -8,12 +8,13 @@ import pytest
 from mdcluster.control.access import Caller
 from mdcluster.control.client import RefusedError
 from mdcluster.control.errors import ProtocolError
-from mdcluster.control.json_records import STR_MAX, from_json
+from mdcluster.control.json_records import STR_MAX, from_json, to_json
 from mdcluster.control.monitors import Channel, MonitorsData
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import NodeInfo, NodeRole
 from mdcluster.control.verbs import MonitorsArgs, Verb
 from mdcluster.handlers import monitor_reports
+from mdcluster.runtime.calls import MONITORS
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.tools.commands.doctor import _monitor_advice
 from mdcluster.tools.monitor import backlog, courier, retries
@@ -45,7 +46,7 @@ class World:
         self.daemons[name] = monitor_reports.MonitorReports(self.calls[name], lambda: view)
 
     def downgrade_daemon(self, name):
-        self.calls[name].methods.clear()
+        self.calls[name].stop_serving(MONITORS)
         del self.daemons[name]
 
     def ask(self, name, args, caller=ROOT):
@@ -53,7 +54,7 @@ class World:
             raise RefusedError(Verb.MONITORS, "unknown verb")
         replies = []
         self.runner.run(self.daemons[name].answer(args, ReplySink(1, replies.append, caller)))
-        return from_json(MonitorsData, replies[0].data, "reply")
+        return from_json(MonitorsData, to_json(replies[0].data), "reply")
 
     def start(self, name, channels=PROGRAM, **setup):
         def deliver(_channel, _alert):

@@ -1,0 +1,67 @@
+"""The daemon's questions to the agent. Each has a connection of its own, and a line each way.
+
+After an upgrade the two may be different releases, so the keys and the formats must stay.
+"""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from mdcluster.control.errors import ProtocolError
+from mdcluster.control.json_formats import FINDING, TEXT, TEXTS, JsonFormat, keyed, optional, record
+from mdcluster.control.json_records import to_json
+from mdcluster.failover.model.records import Spec, Transient
+
+A = TypeVar("A")
+R = TypeVar("R")
+
+
+@dataclass(frozen=True)
+class Question(Generic[A, R]):
+    key: str  # Only this question's request has such a field.
+    request: JsonFormat[A]
+    answer: JsonFormat[R]
+
+    def is_asked_by(self, request: object) -> bool:
+        return isinstance(request, dict) and self.key in request
+
+    async def reply(self, request: object, handler: Callable[[A], Awaitable[R]]) -> object:
+        return self.answer.write(await handler(self.request.read(request)))
+
+
+class Move(NamedTuple):
+    failover: str  # its key
+    peer: str  # the name of the node to which the guests would migrate
+
+
+def _keyed_question(key: str, argument: JsonFormat[A], answer: JsonFormat[R]) -> Question[A, R]:
+    return Question(key, keyed(key, argument), keyed(key, answer))
+
+
+def _read_move(raw: object) -> Move:
+    if len(words := TEXTS.read(raw)) != len(Move._fields):
+        raise ProtocolError("expected a failover and a node")
+    return Move(*words)
+
+
+_SPEC: Final = record(Spec)
+_FATAL_KEY: Final = "only_fatal"
+
+PROBLEMS: Final[Question[Spec, list[str]]] = Question("volumes", _SPEC, TEXTS)
+"""This host's problems with running a failover. Any request that is no other question asks this."""
+FATAL_PROBLEMS: Final[Question[Spec, list[str]]] = Question(
+    _FATAL_KEY, JsonFormat(_SPEC.read, lambda spec: {**to_json(spec), _FATAL_KEY: True}), TEXTS
+)
+"""The problems that would make a failover's start fail."""
+ADDRESS_CLAIMS: Final[Question[Spec, list[str]]] = _keyed_question("claims", _SPEC, TEXTS)
+"""The other hosts that use a failover's addresses."""
+MIGRATION_OBSTACLE: Final[Question[Move, str | None]] = _keyed_question(
+    "migration", JsonFormat(_read_move, list), FINDING
+)
+"""Why a failover's guests could not migrate to a node."""
+OTHER_USERS: Final[Question[str, list[str]]] = _keyed_question("users", TEXT, TEXTS)
+"""The users of the arrays of the failover with this key, besides its services."""
+TRANSIENT: Final[Question[str, Transient | None]] = _keyed_question(
+    "transient", TEXT, optional(record(Transient))
+)
+"""The `Transient` of the failover with this name, or None if the agent cannot tell."""

@@ -1,0 +1,175 @@
+"""Every remote call, with the formats of its argument and its result. `remote.py` carries them.
+
+A peer may run the previous release, so a call's name and formats must stay as they are.
+"""
+
+import json
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from mdcluster.control.checkup import Checkup, Diagnostics
+from mdcluster.control.json_formats import (
+    FINDING,
+    FLAG,
+    NOTHING,
+    TEXT,
+    TEXTS,
+    JsonFormat,
+    optional,
+    record,
+)
+from mdcluster.control.json_records import from_json, to_json
+from mdcluster.control.member_io import NodeCounters
+from mdcluster.control.monitors import NodeMonitors
+from mdcluster.control.storage_test import StorageTestStep, decode_step
+from mdcluster.core.model.failover import Services
+from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules.forecast.facts import NodeFacts
+from mdcluster.failover.guests.copies import Holding, Offer
+from mdcluster.failover.model.guests import Draft, Prepared
+from mdcluster.failover.model.questions import Move
+from mdcluster.failover.model.stacks import Stack
+from mdcluster.members.marks import Mark, MarkRequest
+from mdcluster.runtime.remote import ArgumentFormat, RemoteCall
+
+
+class OfferRequest(NamedTuple):
+    failover: str
+    digest: str  # the wanted set; if it is empty, the committed set and the latest one
+    holding: Holding  # what the caller has
+
+
+class BundleRequest(NamedTuple):
+    failover: str
+    digest: str
+    guest: str
+
+
+def _write_services(services: Services) -> str:
+    """Return compact JSON, without the fields that are empty as by default."""
+    fields = {key: value for key, value in to_json(services).items() if value}
+    return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
+
+
+def _read_offer_request(text: str) -> OfferRequest:
+    failover, digest, held = text.split("/")
+    return OfferRequest(failover, digest, Holding(*held.split(".")[:2]))
+
+
+def _read_bundle_request(text: str) -> BundleRequest:
+    failover, digest, guest = text.split("/")
+    return BundleRequest(failover, digest, guest)
+
+
+def _read_mark_request(text: str) -> MarkRequest:
+    array, _, device = text.partition(" ")
+    return MarkRequest(ArrayId(array), DeviceId(device))
+
+
+def _read_mark(raw: object) -> Mark | None:
+    """Take an unreadable answer for no mark. An error would mean that nobody can be asked, which
+    lets a disk pass without a mark."""
+    match raw:
+        case [int(block), int(series), int(number)]:
+            return Mark(block, series, number)
+    return None
+
+
+_NONE: Final = ArgumentFormat[None](lambda _: None, lambda _: "")
+_WORD: Final = ArgumentFormat[str](str, str)
+_NUMBER: Final = ArgumentFormat[int](int, str)
+_LINES: Final = ArgumentFormat[Sequence[str]](str.splitlines, "\n".join)
+_SERVICES: Final = ArgumentFormat[Services](
+    lambda text: from_json(Services, json.loads(text), "services", strict=False), _write_services
+)
+
+# --- a daemon and its host ---------------------------------------------------------------------
+
+CHECKUP: Final = RemoteCall("checkup", _NONE, record(Checkup))
+DIAGNOSTICS: Final = RemoteCall("diagnostics", _WORD, record(Diagnostics))
+"""The file of a support bundle with this name."""
+MEMBER_IO: Final = RemoteCall("member_io", _NONE, record(NodeCounters))
+MONITORS: Final = RemoteCall(
+    "monitors",
+    ArgumentFormat[bool](lambda text: text == "privileged", lambda on: "privileged" if on else ""),
+    record(NodeMonitors),
+)
+"""The monitors' reports. The argument asks for those of privileged monitors only."""
+SYNC_SPEED: Final = RemoteCall(
+    "sync_speed",
+    ArgumentFormat[int | None](
+        lambda text: int(text) if text else None, lambda kib: "" if kib is None else str(kib)
+    ),
+    NOTHING,
+)
+"""Override the limit of syncs in KiB/s, or with None, return to the setting."""
+FALL_SILENT: Final = RemoteCall("fall_silent", _NUMBER, NOTHING)
+"""Drop the core's messages for so many seconds, for a fence drill."""
+STORAGE_TEST: Final = RemoteCall(
+    "storage_test",
+    ArgumentFormat[StorageTestStep](decode_step, StorageTestStep.encode),
+    JsonFormat[object](lambda raw: raw, to_json),
+)
+"""Run a step. Its result depends on the step's `Op`, and is passed on to mdcadm, which reads it."""
+
+# --- members -----------------------------------------------------------------------------------
+
+MARK_MEMBER: Final = RemoteCall(
+    "mark_member",
+    ArgumentFormat[MarkRequest](_read_mark_request, " ".join),
+    JsonFormat[Mark | None](_read_mark, lambda mark: list(mark) if mark else None),
+)
+MEMBER_ERROR: Final = RemoteCall("member_error", _WORD, FINDING)
+"""The latest error that the node has seen on the member with this UUID."""
+
+# --- the forecast ------------------------------------------------------------------------------
+
+FORECAST_FACTS: Final = RemoteCall("forecast_facts", _NUMBER, optional(record(NodeFacts)))
+"""The node's facts. Unless the argument is 0, it repeats its checks for up to so many seconds."""
+FORECAST_FACTS_CHANGED: Final = RemoteCall("forecast_facts_changed", _NONE, NOTHING)
+FORECAST_DISK: Final = RemoteCall("forecast_disk", _WORD, FLAG)
+"""Whether the node can read the disk at this path."""
+
+# --- failovers ---------------------------------------------------------------------------------
+
+FAILOVER_CHECK: Final = RemoteCall("failover_check", _SERVICES, TEXTS)
+FAILOVER_ADDRESS_CHECK: Final = RemoteCall("failover_address_check", _SERVICES, TEXTS)
+FAILOVER_LAYER_CHECK: Final = RemoteCall("failover_layer_check", _SERVICES, TEXTS)
+FAILOVER_PROGRAM_CHECK: Final = RemoteCall("failover_program_check", _NONE, TEXTS)
+FAILOVER_NFS_CHECK: Final = RemoteCall("failover_nfs_check", _LINES, TEXTS)
+"""The warnings about serving these mount points by NFS."""
+FAILOVER_STACK: Final = RemoteCall("failover_stack", _LINES, record(Stack))
+"""The layers and mounts on the arrays with these names."""
+FAILOVER_USERS: Final = RemoteCall("failover_users", _WORD, TEXTS)
+"""The users of the arrays of the failover with this key, besides its services."""
+FAILOVER_MIGRATION_CHECK: Final = RemoteCall(
+    "failover_migration_check",
+    ArgumentFormat[Move](lambda text: Move(*text.partition("/")[::2]), "/".join),
+    FINDING,
+)
+
+# --- guests ------------------------------------------------------------------------------------
+
+GUESTS_OFFER: Final = RemoteCall(
+    "guests_offer",
+    ArgumentFormat[OfferRequest](
+        _read_offer_request, lambda x: f"{x.failover}/{x.digest}/{'.'.join(x.holding)}"
+    ),
+    record(Offer),
+)
+GUESTS_BUNDLE: Final = RemoteCall(
+    "guests_bundle", ArgumentFormat[BundleRequest](_read_bundle_request, "/".join), TEXT
+)
+GUESTS_PREPARE: Final = RemoteCall(
+    "guests_prepare",
+    ArgumentFormat[Draft](
+        lambda text: from_json(Draft, json.loads(text), "draft"), lambda x: json.dumps(to_json(x))
+    ),
+    record(Prepared),
+)
+GUESTS_DRAFT: Final = RemoteCall("guests_draft", _WORD, record(Draft))
+"""The draft with this token. The next two calls name a draft in the same way."""
+GUESTS_PACK: Final = RemoteCall("guests_pack", _WORD, TEXT)
+GUESTS_CHECK: Final = RemoteCall("guests_check", _WORD, TEXTS)
+GUESTS_ARRIVAL_CHECK: Final = RemoteCall("guests_arrival_check", _WORD, FINDING)
+"""Why the guests of the failover with this key could not migrate to the node."""
