@@ -235,7 +235,7 @@ VERB_HELP: Final = {
     "clear-failures": _change("--clear-failures NODE", "--clear-failures beta",
         text="The cluster remembers such a failure until the same step has succeeded on NODE, and "
         "--cluster lists it. Clear it if you have fixed the cause, but do not want to prove that "
-        "with --failover-move or --fence-drill. It needs feature level 9."),
+        "with --failover-move or --fence-drill."),
 
     "setup": _change("--setup [options] [USER@]HOST[,OPTION...]...",
         "--setup alpha beta gamma",

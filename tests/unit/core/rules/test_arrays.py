@@ -431,9 +431,10 @@ def test_raid10_re_adds_only_into_the_role_the_member_had() -> None:
     state = failed_without_its_role(running_array(level=10, raid_disks=4), B)
     back = apply_changes(state, re_add(B)).member(B)
     assert back is not None and back.role == 1
-    two = apply_changes(failed_without_its_role(state, D), AddRunningNode(ARRAY, N2))
+    two = apply_changes(state, fail(D))
     assert "the bitmaps show no writes" in refusal(two, re_add(B))
-    assert "the bitmaps show no writes" in refusal(two, re_add(D))
+    back = apply_changes(two, re_add(D)).member(D)
+    assert back is not None and back.role == 3
 
 
 # --- running nodes and their bitmap slots ------------------------------------------------------
