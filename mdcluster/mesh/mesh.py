@@ -19,7 +19,6 @@ from functools import partial
 import zmq
 
 from mdcluster.config.keystore import KeyPair
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh import rtt
 from mdcluster.mesh.dial import keep_dialling
@@ -220,7 +219,7 @@ class Mesh:
     async def _keep_pinging(self) -> None:
         async for _ in every(lambda: self.limits.ping_ms / 1000, aligned=False):
             for session in self.roster.sessions():
-                self._ping(session)
+                session.send(rtt.ping_frame())
 
     async def _close_silent_links(self) -> None:
         """Close connections with too many unanswered pings. Counting pings instead of time keeps
@@ -232,14 +231,10 @@ class Mesh:
                 link = session.link
                 if link.unanswered_pings > UNANSWERED_PINGS_MAX:
                     self._close_session(session, "the peer does not answer")
-                elif not link.unanswered_pings or self._ping(session):
-                    link.unanswered_pings += 1
-
-    def _ping(self, session: Session) -> bool:
-        """Send a ping, or return False if the peer's protocol version does not support pings."""
-        if answers := Feature.PINGS.exists_at(session.greeting.hello.versions[1]):
-            session.send(rtt.ping_frame())
-        return answers
+                    continue
+                if link.unanswered_pings:
+                    session.send(rtt.ping_frame())
+                link.unanswered_pings += 1
 
     def _add_peer(self, spec: PeerSpec) -> None:
         peer = Peer(spec, min(len(spec.addresses), len(self._listeners)))
@@ -348,7 +343,7 @@ class Mesh:
         if hello.node not in self._connected_peers:
             self._connected_peers[hello.node] = peer
             self._on_up(hello)
-        self._ping(session)
+        session.send(rtt.ping_frame())
 
     def _close_old_key_sessions(self, new: Session) -> None:
         """Close the connections that a key change makes obsolete, but do not report the peer down.

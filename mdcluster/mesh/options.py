@@ -46,7 +46,7 @@ def _set_common_options(sock: zmq.Socket[bytes], limits: MeshLimits, host: str) 
     sock.setsockopt(zmq.HANDSHAKE_IVL, limits.handshake_ms)
     sock.setsockopt(zmq.TCP_MAXRT, limits.link_timeout_ms)
     # ZMTP heartbeats stay off: libzmq aborts if one is due on a dead connection with a full receive
-    # queue (libzmq#4364). `Mesh` sends its own pings, and TCP keepalives cover older releases.
+    # queue (libzmq#4364). `Mesh` sends its own pings, and TCP keepalives back them up.
     sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
     sock.setsockopt(zmq.TCP_KEEPALIVE_IDLE, 1)
     sock.setsockopt(zmq.TCP_KEEPALIVE_INTVL, 1)

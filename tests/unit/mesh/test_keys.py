@@ -136,16 +136,13 @@ async def test_a_peer_that_still_uses_its_older_key_is_reached():
         assert link_keys(a) == set(b.line.keys)
 
 
-async def test_round_trips_are_measured_with_peers_that_know_ping():
+async def test_round_trips_are_measured_while_a_link_is_up():
     async with laboratory() as lab:
-        a, b = [await lab.node(hello(number, versions=(2, 3))) for number in (1, 2)]
-        old = await lab.node(hello(3, versions=(2, 2)))
-        await lab.connect(a, b, old)
+        a, b = [await lab.node(hello(number)) for number in (1, 2)]
+        await lab.connect(a, b)
         await eventually(lambda: a.mesh.links()[0].rtt_us and b.mesh.links()[0].rtt_us)
-        await exchange(a, old)
-        assert a.mesh.links()[1].rtt_us is None
         await b.mesh.stop()
-        await eventually(lambda: a.has_peers(old))
+        await eventually(a.has_peers)
         assert a.mesh.links()[0].rtt_us is None
 
 

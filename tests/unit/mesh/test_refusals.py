@@ -165,7 +165,7 @@ async def test_too_many_connections() -> None:
     ("changes", "reason", "text"),
     [
         ({"cluster": "other"}, "cluster", "'other'"),
-        ({"versions": (2, 3)}, "version", "upgrade mdcluster"),
+        ({"versions": (2, 3)}, "version", "install the other node's release"),
         ({"timing_digest": "x"}, "timings", "different timings"),
         ({"voters_digest": "x"}, "voters", "different voters"),
         ({"node": uuid_of(2)}, "own-uuid", "our own UUID"),
