@@ -34,12 +34,12 @@ def exclusive_change(
     return ChangeRequest(StopArray(state.uuid, _require_voter(view, f"deactivate {state.name}")))
 
 
-def deactivation_note(request: ChangeRequest, view: NodeView) -> str:
-    """Return the message that replaces "deactivated" if the array is not active here, or ''."""
+def deactivation_note(request: ChangeRequest, view: NodeView) -> str | None:
+    """Return the message that replaces "deactivated" if the array is not active here, or None."""
     assert isinstance(request.change, StopArray)
     state, names = find_array(array_states(view), request.change.array), node_names(view)
     if any(incarnation.node == view.me.node for incarnation in state.running):
-        return ""
+        return None
     owners = " and ".join(sorted(names.get(x.node, x.node) for x in state.running))
     elsewhere = f"; it is active on {owners}" if owners else ""
     return f"{state.name} was not active on this node{elsewhere}"

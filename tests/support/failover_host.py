@@ -41,7 +41,7 @@ class FakeHost:
             self.write(name, "0")
         for name in ("system", "units"):
             (root / "run/systemd" / name).mkdir(parents=True)
-        self.has_link, self.neighbour, self.errnos, self.stubborn = True, "", {}, set()
+        self.has_link, self.neighbour, self.errnos, self.stubborn = True, None, {}, set()
         self.write("proc/2/mountinfo", "")
         (root / "proc/self").symlink_to("2")
         access = (

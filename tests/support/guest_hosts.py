@@ -48,7 +48,7 @@ class GuestHost(MockLibvirt):
         self.mailbox.create()
         self.mailbox.write_lease(1 << 60)
         self.files, self.store = LibvirtFiles(self.root), Store(self.state_dir, "g")
-        self.copies = Copies(self.state_dir, "g", self.files, Workers())
+        self.copies = Copies(self.state_dir, "g", self.files, Workers(), lambda _: False)
         self.commands, self.now_ms = HostCommands(self.mailbox.directory, "g"), 1000
         self.kill = os.kill
         self.wrapper = Virsh(self.commands.run, str(self.program))

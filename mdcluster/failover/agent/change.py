@@ -95,7 +95,7 @@ class Changer:
             except (MdclusterError, OSError) as error:
                 change = change._replace(error=str(error))
                 self._run.record(change=change)
-        start_error = await self._undo(change) if change.error else ""
+        start_error = await self._undo(change) if change.error else None
         self._run.note_own_mounts()  # Once the command has returned, a new mount is not theirs.
         self._run.record(
             job=self._run.progress.job._replace(revision=change.revision),
@@ -140,10 +140,10 @@ class Changer:
         selection = _only_in(target, former, change.adopted)
         await self._await_up(await self._run.start_parts(selection))
 
-    async def _undo(self, change: Change) -> str:
+    async def _undo(self, change: Change) -> str | None:
         """Stop the parts that the change has added, and start the former ones again.
 
-        Return why the former parts did not start, or ''.
+        Return why the former parts did not start, or None.
         """
         former, target = change.former, change.target
         if self._run.progress.job.spec != former:
@@ -153,7 +153,7 @@ class Changer:
             await self._run.start_parts(_only_in(former, target, change.adopted))
         except (MdclusterError, OSError) as error:
             return str(error)
-        return ""
+        return None
 
     def _parts(self, selection: Selection) -> list[Part]:
         return parts_of(self._host, self._commands, self._run, selection)

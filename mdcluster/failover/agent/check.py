@@ -11,7 +11,15 @@ from mdcluster.failover.host.cgroups import unified_hierarchy
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.host.interpreters import interpreter_problems, is_executable
 from mdcluster.failover.model.names import is_trigger, mount_unit_name, spec_problems
-from mdcluster.failover.model.records import MAPPER, Hazard, HostSetup, Problem, Spec, Volume
+from mdcluster.failover.model.records import (
+    MAPPER,
+    Blocker,
+    Hazard,
+    HostSetup,
+    Problem,
+    Spec,
+    Volume,
+)
 from mdcluster.failover.parts.address import FloatingAddress
 from mdcluster.failover.parts.layer_check import layer_obstacles, layer_problems
 from mdcluster.failover.parts.part import PartError
@@ -45,8 +53,9 @@ async def host_problems(
         # `--failover` only warns of a missing interpreter, since other hosts may run the failover.
         # That of the stop program keeps nothing from starting, so it must not refuse a move.
         if only_fatal:
-            found += await in_thread(interpreter_problems(setup.start_program))
-            found += await layer_obstacles(host.commands_of("agent").run, host.root, spec)
+            found += await in_thread(map(Blocker, interpreter_problems(setup.start_program)))
+            obstacles = await layer_obstacles(host.commands_of("agent").run, host.root, spec)
+            found += map(Blocker, obstacles)
         if spec.address and not setup.is_embedded:
             found += await in_thread(_address_problems(host, spec, running))
         is_running = any(one.name == spec.name for one in running)
@@ -56,12 +65,10 @@ async def host_problems(
         if setup.has_systemd:
             found += [text async for text in _systemd_problems(host, setup, spec)]
     except (systemd.SystemdError, OSError) as error:
-        found.append(f"the check has failed: {error}; try again")
+        found.append(Blocker(f"the check has failed: {error}; try again"))
     except IoTimeoutError:
-        found.append("the check hangs on a mount point or program; see the kernel log")
-    if only_fatal:
-        return [one for one in found if not isinstance(one, Hazard)]
-    return [one.text if isinstance(one, Hazard) else one for one in found]
+        found.append(Blocker("the check hangs on a mount point or program; see the kernel log"))
+    return [one.text for one in found if isinstance(one, Blocker) or not only_fatal]
 
 
 async def address_claims(host: Host, setup: HostSetup, spec: Spec) -> list[str]:
@@ -86,7 +93,7 @@ def _file_problems(
 ) -> Iterator[Problem]:
     for path in sorted({setup.start_program, setup.stop_program} - {""}):
         if not is_executable(path):
-            yield f"{path} is not an executable file; install it, or correct [failover]"
+            yield Blocker(f"{path} is not an executable file; install it, or correct [failover]")
     known = {x.mount_point for one in (spec, *running) if one.name == spec.name for x in one.mounts}
     for volume in () if setup.is_embedded else spec.volumes:
         yield from _fstab_problems(host, volume, host.device(volume.array, setup))
@@ -134,15 +141,17 @@ def _mount_problems(host: Host, volume: Volume, device: str, known: set[str]) ->
             f"/{unit_file} also defines {point}; remove it, and run systemctl daemon-reload"
         )
     if point in others:
-        yield f"another file system is mounted on {point}; unmount it"
+        yield Blocker(f"another file system is mounted on {point}; unmount it")
     elif point in own:
         return
     elif own and own.isdisjoint(known):
-        yield f"{volume.array} is mounted on {min(own)}; unmount it, or use that mount point"
+        yield Blocker(
+            f"{volume.array} is mounted on {min(own)}; unmount it, or use that mount point"
+        )
     elif os.path.realpath(path) != str(path):
-        yield f"{point} leads through a symbolic link; use {os.path.realpath(path)}"
+        yield Blocker(f"{point} leads through a symbolic link; use {os.path.realpath(path)}")
     elif not (volume.is_bind or next(x for x in (path, *path.parents) if x.exists()).is_dir()):
-        yield f"{point} is not a directory; choose another mount point"
+        yield Blocker(f"{point} is not a directory; choose another mount point")
 
 
 def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterator[Problem]:
@@ -156,7 +165,7 @@ def _address_problems(host: Host, spec: Spec, running: Sequence[Spec]) -> Iterat
         try:
             address.wanted()
         except PartError as error:
-            yield str(error)
+            yield Blocker(str(error))
 
 
 async def _boot_hazards(host: Host, setup: HostSetup, spec: Spec) -> AsyncIterator[Problem]:
@@ -192,9 +201,11 @@ async def _systemd_problems(host: Host, setup: HostSetup, spec: Spec) -> AsyncIt
 
 def _unit_problems(name: str, unit: systemd.Properties) -> Iterator[Problem]:
     if unit["LoadState"] == "not-found":
-        yield f"there is no unit {name}; install it, or correct --unit"
+        yield Blocker(f"there is no unit {name}; install it, or correct --unit")
     elif unit["LoadState"] != "loaded":
-        yield f"{name} cannot be started ({unit['LoadState']}); see systemctl status {name}"
+        yield Blocker(
+            f"{name} cannot be started ({unit['LoadState']}); see systemctl status {name}"
+        )
     elif unit["Id"] != name:
         yield Hazard(f"{name} is an alias; name {unit['Id']} instead")
     elif re.search(r"path=(\S*/)?true ", unit["ExecStart"]):
@@ -204,7 +215,7 @@ def _unit_problems(name: str, unit: systemd.Properties) -> Iterator[Problem]:
         )
     elif (unit["Type"], unit["RemainAfterExit"]) == ("oneshot", "no"):
         cure = "if a timer runs it, name the timer instead; otherwise give it RemainAfterExit=yes"
-        yield f"{name} ends at once, which counts as a failure; {cure}"
+        yield Blocker(f"{name} ends at once, which counts as a failure; {cure}")
 
 
 async def _boot_starter(host: Host, unit: str) -> str | None:

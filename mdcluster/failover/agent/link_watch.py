@@ -31,7 +31,7 @@ class LinkWatch:
         self._host, self._on_result = host, on_result
         self._outages: dict[Spec, _Outage] = {}
         self._polled_ms = self._asked_ms = -POLL_MS
-        self._pending: Future[dict[Spec, str]] | None = None
+        self._pending: Future[dict[Spec, str | None]] | None = None
 
     def poll(self, specs: Iterable[Spec], setup: HostSetup) -> None:
         """Start a background check of the failovers' network links if one is due, and record the
@@ -49,7 +49,7 @@ class LinkWatch:
             self._note(self._pending.result(), now_ms)
             self._pending = None
 
-    def _note(self, problems: dict[Spec, str], now_ms: int) -> None:
+    def _note(self, problems: dict[Spec, str | None], now_ms: int) -> None:
         before, self._outages, self._polled_ms = self._outages, {}, now_ms
         for spec, detail in problems.items():
             old = before.get(spec)
@@ -58,21 +58,21 @@ class LinkWatch:
             elif old and now_ms - old.last_ms < SETTLE_MS:
                 self._outages[spec] = old
 
-    def _problems(self, specs: list[Spec]) -> dict[Spec, str]:
+    def _problems(self, specs: list[Spec]) -> dict[Spec, str | None]:
         return {spec: self._problem(spec) for spec in specs}
 
-    def _problem(self, spec: Spec) -> str:
+    def _problem(self, spec: Spec) -> str | None:
         addresses = (FloatingAddress(self._host.network, x, spec.interface) for x in spec.addresses)
         with suppress(OSError):  # The interface has just vanished, as the next poll will see.
-            return next(filter(None, (one.link_problem() for one in addresses)), "")
-        return ""
+            return next(filter(None, (one.link_problem() for one in addresses)), None)
+        return None
 
     @property
     def unfit(self) -> tuple[Unfit, ...]:
         return tuple(Unfit(spec.name, outage.detail) for spec, outage in self._outages.items())
 
-    def fault(self, spec: Spec) -> str:
+    def fault(self, spec: Spec) -> str | None:
         outage = self._outages.get(spec)
         if outage and outage.last_ms == self._polled_ms >= outage.first_ms + SETTLE_MS:
             return outage.detail
-        return ""
+        return None

@@ -123,9 +123,9 @@ class Run:
         before, self._phase = self._phase, TRANSITIONS[self._phase].get(event, self._phase)
         return self._phase is not before
 
-    def report_fault(self, fault: str) -> None:
+    def report_fault(self, fault: str | None) -> None:
         if self.progress.job.action is Action.RUN:
-            self._update(fault=fault)
+            self._update(fault=fault or "")
 
     def note_guests(self, guests: tuple[GuestProgress, ...]) -> None:
         self._update(guests=guests)

@@ -10,7 +10,7 @@ from mdcluster.core.model.failover import LayerKind
 from mdcluster.failover.guests.domain import Disk, Domain, GuestError, SourceKind, parse_domain
 from mdcluster.failover.guests.libvirt_files import VARIABLES_DIRECTORY, LibvirtFiles
 from mdcluster.failover.guests.virsh import Virsh, VirshError
-from mdcluster.failover.model.records import MAPPER, Hazard, Problem, Spec
+from mdcluster.failover.model.records import MAPPER, Blocker, Hazard, Problem, Spec
 
 _DIRECT_CACHE_MODES: Final = ("none", "directsync")
 _SET_CACHE: Final = "set cache='none' with virsh edit"
@@ -48,15 +48,19 @@ def _disk_problems(subject: str, disk: Disk, spec: Spec) -> Iterator[Problem]:
             f"{subject} is on the network, where no fence protects it; move it to an array"
         )
     elif disk.kind is SourceKind.POOL:
-        yield f"{subject} is named through a storage pool; give its path with virsh edit"
+        yield Blocker(f"{subject} is named through a storage pool; give its path with virsh edit")
     elif not is_on_arrays(disk.source, spec):
         names = "/dev/md/ARRAY, or an open volume group or mount on them"
-        yield f"{subject}, {disk.source}, is outside the failover's arrays; use {names}"
+        yield Blocker(f"{subject}, {disk.source}, is outside the failover's arrays; use {names}")
     elif spec.layers and [disk.source] == [f"/dev/md/{array}" for array in spec.arrays]:
         cure = "close it, and keep the host from opening a guest's volumes"
-        yield f"{subject} holds the {spec.layers[0]}, which the host has opened too; {cure}"
+        yield Blocker(
+            f"{subject} holds the {spec.layers[0]}, which the host has opened too; {cure}"
+        )
     elif disk.cache == "unsafe":  # The other modes pass the guest's flushes on to the arrays.
-        yield f"{subject} has the cache mode unsafe, so a takeover would lose writes; {_SET_CACHE}"
+        yield Blocker(
+            f"{subject} has the cache mode unsafe, so a takeover would lose writes; {_SET_CACHE}"
+        )
     elif disk.cache not in _DIRECT_CACHE_MODES:
         yield Hazard(f"{subject} has the cache mode {disk.cache}; {_SET_CACHE}")
 
@@ -72,26 +76,32 @@ def file_problems(files: LibvirtFiles, domain: Domain, spec: Spec) -> Iterator[P
     variables = "" if files.variables_file(domain) else domain.variables
     if variables and not is_on_arrays(variables, spec):
         cure = f"move them to {VARIABLES_DIRECTORY}"
-        yield f"the UEFI variables of {name} in {variables} are not copied; {cure}"
+        yield Blocker(f"the UEFI variables of {name} in {variables} are not copied; {cure}")
     if domain.tpm_source and not is_on_arrays(domain.tpm_source, spec):
-        yield f"the TPM state of {name} in {domain.tpm_source} is not copied; use libvirt's default"
+        yield Blocker(
+            f"the TPM state of {name} in {domain.tpm_source} is not copied; use libvirt's default"
+        )
     media = (x for x in domain.disks if x.is_readonly and x.kind is SourceKind.PATH)
     for path in (*domain.boot_files, *(x.source for x in media if not x.is_optional)):
         if not (is_on_arrays(path, spec) or files.path(path).exists()):
-            yield f"{name} needs {path}, which is missing; install or copy it"
+            yield Blocker(f"{name} needs {path}, which is missing; install or copy it")
     for bridge in domain.bridges:
         if not (files.root / "sys/class/net" / bridge).exists():
-            yield f"{name} needs the bridge or interface {bridge}, which is missing; create it"
+            yield Blocker(
+                f"{name} needs the bridge or interface {bridge}, which is missing; create it"
+            )
     for secret in domain.secrets:
         if not files.has_secret(secret):
-            yield f"{name} needs libvirt's secret {secret}; add it with virsh secret-define"
+            yield Blocker(
+                f"{name} needs libvirt's secret {secret}; add it with virsh secret-define"
+            )
     with suppress(GuestError):
         if parse_domain(files.definition(name)).uuid != domain.uuid:
-            yield f"another guest is also called {name}; rename it with virsh domrename"
+            yield Blocker(f"another guest is also called {name}; rename it with virsh domrename")
     if old := files.other_name(domain):
-        yield f"{name} is still defined here as {old}; run virsh domrename {old} {name}"
+        yield Blocker(f"{name} is still defined here as {old}; run virsh domrename {old} {name}")
     if files.has_old_hook() and any(one.source.startswith("/dev/md") for one in domain.disks):
-        yield f"libvirt's hook is too old to let a failover start {name}; install it again"
+        yield Blocker(f"libvirt's hook is too old to let a failover start {name}; install it again")
     yield from _hazards(files, domain)
 
 
@@ -128,7 +138,7 @@ async def libvirt_problems(virsh: Virsh, domains: Sequence[Domain]) -> AsyncIter
             yield problem
 
 
-async def _machine_problem(virsh: Virsh, domain: Domain) -> str:
+async def _machine_problem(virsh: Virsh, domain: Domain) -> str | None:
     machine, name = domain.machine, domain.name
     try:
         has_uefi = await virsh.has_uefi(machine)
@@ -141,4 +151,4 @@ async def _machine_problem(virsh: Virsh, domain: Domain) -> str:
             await virsh.require_cpu(machine, domain.cpu)
     except VirshError as error:
         return f"{name} needs a CPU model that this host lacks: {error}"
-    return ""
+    return None

@@ -71,7 +71,7 @@ class Copies:
         failover: str,
         files: LibvirtFiles,
         workers: Workers,
-        may_be_arriving: Callable[[str], bool] = lambda _: False,
+        may_be_arriving: Callable[[str], bool],
     ) -> None:
         """`may_be_arriving` tells whether a guest's QEMU on this host may be a copy from a live
         migration that was never resumed. It may block."""

@@ -120,7 +120,7 @@ class Duties:
                 return
             if assignment.peer:
                 progress = self._keeper.progress
-                error = await obstacles.of_sharing(self._host, self._commands, progress)
+                error = await obstacles.of_sharing(self._host, self._commands, progress) or ""
         self._save(turn=assignment.turn, error=error, step="")
 
     async def _states(self) -> Mapping[str, State]:

@@ -17,8 +17,8 @@ def running_kib(files: LibvirtFiles) -> dict[str, int]:
     return {guest: live.memory_kib for guest in running if (live := files.live_domain(guest))}
 
 
-def shortfall(files: LibvirtFiles, wanted_kib: dict[str, int]) -> str:
-    """Return '' if the guests fit, or else a sentence with the needed and the available memory.
+def shortfall(files: LibvirtFiles, wanted_kib: dict[str, int]) -> str | None:
+    """Return None if the guests fit, or else a sentence with the needed and the available memory.
 
     A guest that already runs on this host needs no further memory.
     """
@@ -26,9 +26,9 @@ def shortfall(files: LibvirtFiles, wanted_kib: dict[str, int]) -> str:
     running = running_kib(files)
     needed_kib = sum(kib for guest, kib in wanted_kib.items() if guest not in running)
     if not (total and needed_kib):
-        return ""
+        return None
     reserve_kib = min(round(int(total[1]) * RESERVE_SHARE), RESERVE_MAX_KIB)
     left_kib = max(int(total[1]) - reserve_kib - sum(running.values()), 0)
     if needed_kib <= left_kib:
-        return ""
+        return None
     return f"{-(-needed_kib // 1024)} MiB of memory are needed, and {left_kib // 1024} MiB are left"

@@ -15,9 +15,9 @@ from mdcluster.failover.parts.part import PartError
 PROGRAM_OBSTACLE: Final = "[failover] start_program cannot run on two hosts"
 
 
-async def of_sharing(host: Host, commands: Commands, progress: Progress) -> str:
+async def of_sharing(host: Host, commands: Commands, progress: Progress) -> str | None:
     """Return why the failover of `progress` cannot be started on a second host for a live
-    migration, or ''.
+    migration, or None.
 
     The obstacles are a `[failover] start_program`, which cannot run on two hosts at once, a failure
     of LVM, and any logical volume that is not a plain linear or striped one.
@@ -36,21 +36,21 @@ async def of_sharing(host: Host, commands: Commands, progress: Progress) -> str:
         if found:
             kind = "a linear or striped volume without snapshots"
             return f"{layer.name}/{found[0]} cannot be active on two hosts, since it is not {kind}"
-    return ""
+    return None
 
 
-def of_states(states: Mapping[str, State]) -> str:
-    """Return a sentence that names a paused guest, or '' if no guest is paused.
+def of_states(states: Mapping[str, State]) -> str | None:
+    """Return a sentence that names a paused guest, or None if no guest is paused.
 
     A paused guest prevents a migration, because the migration would resume it.
     """
     paused = [guest for guest, state in states.items() if state.is_active and not state.is_running]
-    return f"the guest {paused[0]} is paused" if paused else ""
+    return f"the guest {paused[0]} is paused" if paused else None
 
 
-async def of_move(host: Host, commands: Commands, progress: Progress, peer: str) -> str:
+async def of_move(host: Host, commands: Commands, progress: Progress, peer: str) -> str | None:
     """Return why a live migration to `peer` would fail for the guests of the failover that
-    `progress` records, or ''. This changes nothing."""
+    `progress` records, or None. This changes nothing."""
     if problem := await of_sharing(host, commands, progress):
         return problem
     program = progress.setup.virsh_program
@@ -65,4 +65,4 @@ async def of_move(host: Host, commands: Commands, progress: Progress, peer: str)
         await Virsh(commands.run, program, uri_of(peer)).states()
     except VirshError as error:
         return f"root on {progress.setup.node} does not reach libvirt on {peer} by ssh: {error}"
-    return ""
+    return None

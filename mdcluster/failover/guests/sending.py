@@ -164,13 +164,13 @@ class Transfer:
         async with self._remote_shell() as shell:
             return await self._resume(shell)
 
-    async def _migrate(self) -> str:
+    async def _migrate(self) -> VirshError | None:
         words = "--domain", self._guest, "--desturi", uri_of(self._peer), *_OPTIONS
         try:
             await self._virsh.call("migrate", *words, deadline_s=None)
         except VirshError as error:
-            return str(error)
-        return ""
+            return error
+        return None
 
     async def _has_job(self) -> bool:
         try:

@@ -13,10 +13,10 @@ _PROBES: Final = 3
 _ANSWER_WAIT_S: Final = 0.3
 
 
-def claimant(interface: str, ip: bytes) -> str:
-    """Return the MAC address of another host that answers for `ip`, or ''.
+def claimant(interface: str, ip: bytes) -> str | None:
+    """Return the MAC address of another host that answers for `ip`, or None.
 
-    An interface that is not an Ethernet is not probed, and gives ''.
+    An interface that is not an Ethernet is not probed, and gives None.
     """
     is_ipv4 = len(ip) == 4
     protocol = ETH_P_ARP if is_ipv4 else _ETH_P_IPV6
@@ -24,7 +24,7 @@ def claimant(interface: str, ip: bytes) -> str:
         link.bind((interface, protocol))
         *_, hardware, mac = link.getsockname()
         if hardware != ARPHRD_ETHER:
-            return ""
+            return None
         probe = arp_probe(mac, ip) if is_ipv4 else neighbour_solicitation(ip)
         receivers = b"\xff" * 6 if is_ipv4 else b"\x33\x33\xff" + ip[-3:]
         for _attempt in range(_PROBES):
@@ -35,7 +35,7 @@ def claimant(interface: str, ip: bytes) -> str:
                     packet, (*_, sender) = link.recvfrom(128)
                     if sender != mac and is_claim(packet, ip):
                         return bytes(sender).hex(":")
-    return ""
+    return None
 
 
 def arp_probe(mac: bytes, ip: bytes) -> bytes:

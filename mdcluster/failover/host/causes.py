@@ -32,17 +32,17 @@ _RESULTS_WITH_STATUS: Final = {
 }
 
 
-async def why_unit_failed(commands: Commands, unit: str) -> str:
+async def why_unit_failed(commands: Commands, unit: str) -> str | None:
     """Return why the unit has failed or has not started, as a sentence without a full stop.
 
-    Return '' if the cause is not found in time. Call this before `systemctl reset-failed`, which
+    Return None if the cause is not found in time. Call this before `systemctl reset-failed`, which
     erases the evidence.
     """
     inquiry = _Inquiry(commands)
     with suppress(OSError, ValueError, systemd.SystemdError):  # This includes the timeout.
         async with asyncio.timeout(_DEADLINE_S):
             await inquiry.examine(unit)
-    return inquiry.sentence
+    return inquiry.sentence or None
 
 
 class _Inquiry:

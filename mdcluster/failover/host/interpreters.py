@@ -25,8 +25,8 @@ def interpreter_problems(*programs: str) -> Iterator[str]:
             yield f"{path} needs the interpreter {interpreter}, which is missing; install it"
 
 
-def missing_interpreter(path: str) -> str:
-    """Return the interpreter without which the program cannot run on this host, or ''."""
+def missing_interpreter(path: str) -> str | None:
+    """Return the interpreter without which the program cannot run on this host, or None."""
     for _ in range(_NESTING_MAX):  # An interpreter may itself be a script.
         interpreter, argument = _first_line(path)
         if not interpreter:
@@ -37,7 +37,7 @@ def missing_interpreter(path: str) -> str:
         asks_env = os.path.basename(path) == "env" and _BARE_NAME.fullmatch(argument)
         if asks_env and shutil.which(argument, path=PATH) is None:
             return _shown(argument)
-    return ""
+    return None
 
 
 def _first_line(path: str) -> tuple[str, str]:

@@ -65,7 +65,7 @@ class Network:
     def has_carrier(self, interface: str) -> bool:
         return has_link(INTERFACES / interface)
 
-    def claimant(self, one: Assignment) -> str:
+    def claimant(self, one: Assignment) -> str | None:
         return address_probe.claimant(socket.if_indextoname(one.interface), one.address.ip.packed)
 
     def announce(self, one: Assignment) -> None:

@@ -25,15 +25,15 @@ def _needs(spec: Spec, volume: Volume, other: Volume) -> bool:
     if volume.is_bind and not other.is_bind and is_within(volume.array, other.mount_point):
         return True
     # The kernel repeats a mount inside a bind mount's source, but only if the bind mount is older.
-    return bool(copy_of(spec, point, other))
+    return copy_of(spec, point, other) is not None
 
 
-def copy_of(spec: Spec, point: str, bind: Volume) -> str:
+def copy_of(spec: Spec, point: str, bind: Volume) -> str | None:
     """Return the path at which the bind mount `bind` shows the mount point `point` again.
 
-    Return '' unless `point` lies inside the source of `bind`, and that path is also one of the
+    Return None unless `point` lies inside the source of `bind`, and that path is also one of the
     failover's mount points.
     """
     copy = bind.mount_point + point.removeprefix(bind.array)
     is_inside = bind.is_bind and is_within(point, bind.array) and point != bind.array
-    return copy if is_inside and any(one.mount_point == copy for one in spec.mounts) else ""
+    return copy if is_inside and any(one.mount_point == copy for one in spec.mounts) else None

@@ -23,20 +23,25 @@ MAPPER: Final = layout.MAPPER
 
 
 @dataclass(frozen=True, slots=True)
-class Hazard:
-    """A problem that `host_problems` finds, but that would not keep the services from starting."""
+class Blocker:
+    """A problem that a check finds, and that would make the start of the services fail."""
 
     text: str
 
 
-Problem = str | Hazard
-"""A finding of the check. A plain string, unlike a `Hazard`, would make the start fail."""
+@dataclass(frozen=True, slots=True)
+class Hazard:
+    """A problem that a check finds, but that would not keep the services from starting."""
+
+    text: str
+
+
+Problem = Blocker | Hazard
 
 
 class Volume(NamedTuple):
     # An array's name, ARRAY/N for its partition N (or for the whole array again if N is 0),
-    # a layer's device in `MAPPER`, or the source of a bind mount. An older agent refuses the
-    # forms that it does not know, instead of starting the units without their mounts.
+    # a layer's device in `MAPPER`, or the source of a bind mount.
     array: str
     mount_point: str = ""
     mount_options: str = ""
@@ -239,7 +244,6 @@ class Progress(NamedTuple):
     step: str = ""  # as in `ServiceStatus`
     fault: str = ""
     # The start program has certainly not run in this epoch, so the stop program is not needed.
-    # The default is the safe value for the file of an agent that does not know this field.
     is_program_unused: bool = False
     triggers: tuple[Trigger, ...] = ()  # set before those units start
     own_mounts: tuple[str, ...] = ()  # the mount points that appeared while the services started

@@ -37,8 +37,8 @@ class FloatingAddress:
         best = max(near, key=lambda one: one.address.network.prefixlen)
         return Assignment(best.interface, self._address)
 
-    def link_problem(self) -> str:
-        """Return why no client could reach the address on this host, or ''."""
+    def link_problem(self) -> str | None:
+        """Return why no client could reach the address on this host, or None."""
         try:
             number = self.wanted().interface
         except PartError as error:
@@ -46,11 +46,11 @@ class FloatingAddress:
         for name, other in self._network.interfaces().items():
             if other == number and not self._network.has_carrier(name):
                 return f"{name} has no carrier for {self._address.ip}; see ip link show {name}"
-        return ""
+        return None
 
-    def claimant(self) -> str:
-        """Return the MAC address of another host with this address, or ''. This takes a second."""
-        return "" if self.link_problem() else self._network.claimant(self.wanted())
+    def claimant(self) -> str | None:
+        """Return the MAC address of another host with this address. This takes a second."""
+        return None if self.link_problem() else self._network.claimant(self.wanted())
 
 
 class HeldAddress(FloatingAddress, Part):

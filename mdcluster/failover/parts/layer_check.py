@@ -9,7 +9,7 @@ from mdcluster.failover.host import systemd
 from mdcluster.failover.host.host import Host, array_device
 from mdcluster.failover.host.lvm_settings import Admission, Run, visible_devices, volume_list
 from mdcluster.failover.model.names import luks_unit_name
-from mdcluster.failover.model.records import MAPPER, Hazard, HostSetup, Problem, Spec
+from mdcluster.failover.model.records import MAPPER, Blocker, Hazard, HostSetup, Problem, Spec
 from mdcluster.failover.parts.layers import GroupReport, VolumeGroup, devices_of, name_clashes
 from mdcluster.failover.parts.part import PartError
 from mdcluster.host.blockdev import read_attribute
@@ -34,21 +34,23 @@ async def layer_problems(
     If the failover `is_running` here, its arrays are not read, since their I/O may be held.
     """
     for text in name_clashes(host, setup, spec):
-        yield text
+        yield Blocker(text)
     devices = devices_of(host, setup, spec)
     for layer in spec.layers:
         program, package = _TOOLS[layer.kind]
         found = list[Problem]()
         if not _is_installed(host.root, program):
-            found.append(f"the {layer} needs {program}; install {package}")
+            found.append(Blocker(f"the {layer} needs {program}; install {package}"))
         elif layer.kind is LayerKind.LUKS:
-            found += [*_crypttab_problems(host.root, layer)] or await _unit_problems(host, layer)
+            found += _crypttab_problems(host.root, layer)
+            if not found:
+                found += map(Blocker, await _unit_problems(host, layer))
         elif not is_running and layer in devices.open_layers():
             group = VolumeGroup(host.commands_of("agent"), devices, layer.name)
             try:
-                found += _group_problems(layer, await group.report())
+                found += map(Blocker, _group_problems(layer, await group.report()))
             except PartError as error:
-                found.append(str(error))
+                found.append(Blocker(str(error)))
         for problem in found:
             yield problem
 
@@ -171,18 +173,20 @@ def _crypttab_problems(root: Path, layer: Layer) -> Iterator[Problem]:
     name = layer.name
     if (entry := _crypttab_entry(root, name)) is None:
         line = f"{name} DEVICE KEY-FILE noauto,headless"
-        yield f"/etc/crypttab lacks the {layer}; add '{line}', and {_RELOAD}"
+        yield Blocker(f"/etc/crypttab lacks the {layer}; add '{line}', and {_RELOAD}")
         return
     key, options = entry
     if "noauto" not in options:
         yield Hazard(f"/etc/crypttab opens {name} at boot; add the option noauto, and {_RELOAD}")
     if "keyscript" in options:
-        yield f"systemd ignores the keyscript of {name}; name a key file in /etc/crypttab"
+        yield Blocker(f"systemd ignores the keyscript of {name}; name a key file in /etc/crypttab")
     elif key in _NO_KEY_FILE:
         if _NETWORK_OPTION not in options and not _has_implied_key(root, name, options):
-            yield f"the {layer} would ask for a passphrase; name a key file in /etc/crypttab"
+            yield Blocker(
+                f"the {layer} would ask for a passphrase; name a key file in /etc/crypttab"
+            )
     elif ":" not in key and not (root / key.lstrip("/")).exists():  # FILE:DEVICE is not mounted.
-        yield f"the key file {key} of {name} is missing; copy it to this host"
+        yield Blocker(f"the key file {key} of {name} is missing; copy it to this host")
 
 
 async def _unit_problems(host: Host, layer: Layer) -> list[str]:

@@ -42,15 +42,16 @@ class MountPart(Part):
     def _has_read_only_device(self) -> bool:
         return read_attribute(self._host.block_dir(self._device), "ro") == "1"
 
-    def _inner_mount_of_other_failover(self) -> str:
-        """Return a mount point below this one on which another failover has its file system, or
-        ''."""
+    def _inner_mount_of_other_failover(self) -> str | None:
+        """Return a mount point below this one on which another failover has its file system."""
         failovers = (
             {x.mount_point for x in job.spec.volumes} for job in self._host.mailbox.plan().jobs
         )
         theirs = {point for points in failovers if self._point not in points for point in points}
         mounted = theirs & self._host.mount_points(self._device)[1]
-        return min((point for point in mounted if point.startswith(f"{self._point}/")), default="")
+        return min(
+            (point for point in mounted if point.startswith(f"{self._point}/")), default=None
+        )
 
     async def start(self) -> None:
         own, others = self._host.mount_points(self._device)
@@ -78,7 +79,7 @@ class MountPart(Part):
 
     async def _cause(self, done: Outcome) -> str:
         unit = mount_unit_name(self._point)
-        cause = await why_unit_failed(self._commands, unit) if self._setup.has_systemd else ""
+        cause = await why_unit_failed(self._commands, unit) if self._setup.has_systemd else None
         return cause or done.logged_summary("mount")
 
     async def _prepare(self) -> None:

@@ -33,7 +33,7 @@ from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.processes import find_qemu
 from mdcluster.failover.guests.store import has_failovers, prune_failovers
-from mdcluster.failover.model.records import GuestOrder, Hazard, Report, Spec
+from mdcluster.failover.model.records import Blocker, GuestOrder, Report, Spec
 from mdcluster.handlers.failover.launcher import Launcher
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.mesh.roster import LinkState
@@ -549,7 +549,7 @@ class Exchange:
             running = (guest for guest in spec.guests if find_qemu(files, guest))
             domains = filter(None, map(files.live_domain, running))
             found = (one for domain in domains for one in storage_problems(domain, spec))
-            return [one for one in found if not isinstance(one, Hazard)]
+            return [one.text for one in found if isinstance(one, Blocker)]
 
         errors = [f"on {self._node.config.name}: {replica.error}"] if replica.error else []
         return (*errors, *await replica.copies.in_thread(of_live_disks))

@@ -29,7 +29,7 @@ from mdcluster.failover.guests.processes import find_qemu
 from mdcluster.failover.guests.virsh import QUERY_S, QUERY_TIMEOUT_MS, Virsh
 from mdcluster.failover.host.commands import PATH, Outcome
 from mdcluster.failover.model.guests import Draft, Prepared, is_guest_name
-from mdcluster.failover.model.records import Hazard, Problem, Spec
+from mdcluster.failover.model.records import Blocker, Problem, Spec
 from mdcluster.handlers.failover.bundle_exchange import CALL_S, Exchange
 from mdcluster.host.programs import normal_priority_prefix, run_program
 from mdcluster.runtime.calls import (
@@ -86,7 +86,7 @@ class Inspector:
             failovers, await asyncio.gather(*map(self._group_problems, failovers)), strict=True
         )
         fatal = (
-            (failover, [x for x in some if not isinstance(x, Hazard)]) for failover, some in found
+            (failover, [x.text for x in some if isinstance(x, Blocker)]) for failover, some in found
         )
         return tuple(
             Unfitness(failover.key, clipped(texts[0])) for failover, texts in fatal if texts
@@ -114,8 +114,8 @@ class Inspector:
             await self._exchange.find_set(failover)
             found = await self._problems(services, failover.definitions, host)
         except MdclusterError as error:
-            found = [str(error)]
-        return [*self._exchange.problems(failover), *found]
+            found = [Blocker(str(error))]
+        return [*map(Blocker, self._exchange.problems(failover)), *found]
 
     def _host_of(self, failover: Failover) -> str:
         return failover.ownership.owner.node if failover.ownership else failover.key
@@ -138,10 +138,11 @@ class Inspector:
 
         found = await copies.in_thread(lambda: [*of_files()])
         virsh = Virsh(partial(self._run, key), self._settings().failover.virsh_program or "")
-        found += [text async for text in checks.libvirt_problems(virsh, domains)]
+        found += [Blocker(text) async for text in checks.libvirt_problems(virsh, domains)]
         wanted = await self._memory_with_neighbours(key, domains, host)
         if lack := await copies.in_thread(partial(memory.shortfall, files, wanted)):
-            found.append(f"the guests would not fit: {lack}; add memory, or make guests smaller")
+            cure = "add memory, or make guests smaller"
+            found.append(Blocker(f"the guests would not fit: {lack}; {cure}"))
         return found
 
     async def _domains(self, key: str, digest: str, guests: Iterable[str]) -> list[Domain]:
@@ -273,4 +274,4 @@ class Inspector:
 
 
 def _texts(problems: Iterable[Problem]) -> list[str]:
-    return [*dict.fromkeys(one.text if isinstance(one, Hazard) else one for one in problems)]
+    return [*dict.fromkeys(one.text for one in problems)]

@@ -360,18 +360,18 @@ class AgentLink:
         return [*errors(Topic.HOST, *texts), *await self.guest_checks.findings()]
 
     @property
-    def agent_problem(self) -> str:
+    def agent_problem(self) -> str | None:
         """Why this node can take over no failover: its agent is silent, or the host is shutting
         down.
 
-        This is '' if neither is so, or if the node is a candidate for no failover.
+        This is None if neither is so, or if the node is a candidate for no failover.
         """
         if self._observed is None or not self._written.candidacies:
-            return ""
+            return None
         return {
             Readiness.ABSENT: f"the failover agent does not answer; see {self._launcher.log_hint}",
             Readiness.LEAVING: "the host is shutting down",
-        }.get(self._observed.readiness, "")
+        }.get(self._observed.readiness)
 
     @property
     def unfit(self) -> tuple[model.Unfitness, ...]:

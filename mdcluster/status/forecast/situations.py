@@ -46,9 +46,9 @@ def situation_of(
     )
 
 
-def owner_of(situation: Situation, failover: model.Failover) -> str:
+def owner_of(situation: Situation, failover: model.Failover) -> str | None:
     voter = situation.cluster.voter(failover.ownership.owner.node) if failover.ownership else None
-    return voter.name if voter else ""
+    return voter.name if voter else None
 
 
 def with_change(situation: Situation, change: changes.Change, *, force: bool = False) -> Situation:

@@ -8,7 +8,7 @@ import pytest
 from mdcluster.core.model.failover import Layer, LayerKind
 from mdcluster.failover.guests import checks
 from mdcluster.failover.guests.domain import parse_domain
-from mdcluster.failover.model.records import Hazard, Spec, Volume
+from mdcluster.failover.model.records import Blocker, Hazard, Spec, Volume
 from mdcluster.handlers.failover.guest_checks import Inspector
 from tests.support.guest_hosts import SPEC
 from tests.support.mock_libvirt import MACHINE, disk_xml, guest_uuid, guest_xml
@@ -27,8 +27,8 @@ def with_devices(devices):
 async def findings(host, xml, spec=SPEC):
     domain = parse_domain(xml)
     found = [*checks.file_problems(host.files, domain, spec)]
-    found += [text async for text in checks.libvirt_problems(host.wrapper, [domain])]
-    return [f"hazard: {one.text}" if isinstance(one, Hazard) else one for one in found]
+    found += [Blocker(text) async for text in checks.libvirt_problems(host.wrapper, [domain])]
+    return [f"hazard: {one.text}" if isinstance(one, Hazard) else one.text for one in found]
 
 
 def test_a_disk_is_judged_by_its_name():

@@ -24,7 +24,7 @@ class LvmHost(FakeHost):
 
 
 async def test_linear_and_striped_volumes_can_be_shared(tmp_path):
-    assert await LvmHost(tmp_path).obstacle() == ""
+    assert await LvmHost(tmp_path).obstacle() is None
 
 
 @pytest.mark.parametrize(

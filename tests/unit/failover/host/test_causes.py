@@ -107,7 +107,7 @@ async def test_a_failed_dependency_is_named_with_its_cause(host):
 )
 async def test_a_unit_that_has_never_run_says_why(host, word, answer, end):
     host.units["db.socket"] |= {"BindsTo": "a.device"}
-    assert await causes.why_unit_failed(host, "db.socket") == ""
+    assert await causes.why_unit_failed(host, "db.socket") is None
     host.answers[word] = answer
     assert (await causes.why_unit_failed(host, "db.socket")).endswith(end)
 

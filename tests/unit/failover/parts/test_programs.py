@@ -106,11 +106,11 @@ async def test_the_check_notices_a_missing_interpreter(rig, tmp_path):
 @pytest.mark.parametrize(
     ("line", "missing"),
     [
-        ("#!/bin/sh -e", ""),
-        ("#! /usr/bin/env sh ", ""),
-        ("#!/usr/bin/env -S PATH=/opt/bin other", ""),
-        ("#!bin/sh", ""),
-        ("#!", ""),
+        ("#!/bin/sh -e", None),
+        ("#! /usr/bin/env sh ", None),
+        ("#!/usr/bin/env -S PATH=/opt/bin other", None),
+        ("#!bin/sh", None),
+        ("#!", None),
         ("#!/bin/sh\r", "'/bin/sh\\r'"),
         ("#!/usr/bin/env missing-sh", "missing-sh"),
         ("#!{wrapper}", "/opt/missing/sh"),
