@@ -33,7 +33,7 @@ from mdcluster.handlers.forecast.lookout import Lookout
 from mdcluster.handlers.forecast.monitor import ForecastMonitor
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.health_monitor import HealthMonitor
-from mdcluster.handlers.member_failures import MemberFailures
+from mdcluster.handlers.member_failures import FailureHistory
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.nvme_monitor import NvmeMonitor
 from mdcluster.handlers.proposals import Proposals
@@ -99,7 +99,7 @@ class Frontend:
             )
 
         states, changed_s = NodeStates(), _change_times_s(_all_entries(history))
-        failures = MemberFailures(runtime.remote_calls, view, _all_entries(history))
+        failures = FailureHistory(runtime.remote_calls, view, _all_entries(history))
         forecast, lookout = self._start_forecast(owned, access)
         monitor = HealthMonitor(
             access,

@@ -39,7 +39,7 @@ _EVENT_TEXT: Final = re.compile(r"member (\d+)( \(planned\))?: (.*)", re.DOTALL)
 
 
 @dataclass(slots=True)
-class Failure:
+class RecordedFailure:
     array: str
     number: int
     time_s: int
@@ -56,7 +56,7 @@ class _Error(NamedTuple):
         return self.was_fatal or time.monotonic() - self.seen_s <= age_max_s
 
 
-class MemberFailures:
+class FailureHistory:
     def __init__(
         self, calls: RemoteCalls, view: Callable[[], NodeView], history: Iterable[HistoryEntry]
     ) -> None:
@@ -89,7 +89,9 @@ class MemberFailures:
         if not cause and (cause := self._local_error(member.device)):
             self._errors[member.device] = self._errors[member.device]._replace(was_fatal=True)
         shown = cause or _committed_cause(member)
-        failure = Failure(before.uuid, member.number, int(time.time()), shown, bool(planned))
+        failure = RecordedFailure(
+            before.uuid, member.number, int(time.time()), shown, bool(planned)
+        )
         self._failures.append(failure)
         if cause:
             _announce(failure, member)
@@ -98,7 +100,7 @@ class MemberFailures:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _ask_peers(self, failure: Failure, member: Member) -> None:
+    async def _ask_peers(self, failure: RecordedFailure, member: Member) -> None:
         failure.cause = await self._peer_error(member.device) or failure.cause
         _announce(failure, member)
 
@@ -125,22 +127,26 @@ class MemberFailures:
                 self._errors[device] = _Error(text, time.monotonic())
 
 
-def _announce(failure: Failure, member: Member) -> None:
+def _announce(failure: RecordedFailure, member: Member) -> None:
     mark = " (planned)" if failure.is_planned else ""
     what = f"member {failure.number}{mark}: {failure.cause}"
     observe.notify("member_faulty", {"array": failure.array, "device": member.device, "what": what})
 
 
-def recorded_failures(history: Iterable[HistoryEntry]) -> Iterator[Failure]:
+def recorded_failures(history: Iterable[HistoryEntry]) -> Iterator[RecordedFailure]:
     """Read back the events of `_announce`. The stored history has only their text."""
     for entry in history:
         if entry.event == "member_faulty" and (found := _EVENT_TEXT.fullmatch(entry.text)):
             with suppress(ValueError):
                 time_s = int(datetime.fromisoformat(entry.time).timestamp())
-                yield Failure(entry.array_uuid, int(found[1]), time_s, found[3], bool(found[2]))
+                yield RecordedFailure(
+                    entry.array_uuid, int(found[1]), time_s, found[3], bool(found[2])
+                )
 
 
-def summarize(state: ArrayState, failures: Iterable[Failure], now_s: int) -> Iterator[FailureInfo]:
+def summarize(
+    state: ArrayState, failures: Iterable[RecordedFailure], now_s: int
+) -> Iterator[FailureInfo]:
     """Describe each member that is faulty now or has failed lately."""
     of_array = [one for one in failures if one.array == state.uuid]
     for member in state.members:

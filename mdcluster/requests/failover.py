@@ -23,7 +23,7 @@ from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.failover.model import values
 from mdcluster.failover.model.guests import guest_names
-from mdcluster.failover.model.stacks import AUTO, Stack, with_stack
+from mdcluster.failover.model.stacks import AUTO, StorageStack, with_stack
 from mdcluster.requests.names import find_array, find_nodes
 from mdcluster.status.views import array_states, connected_nodes, node_names
 
@@ -98,13 +98,15 @@ def future_arrays(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
     return [find_array(states, volume.array) for volume in _volumes(args, old, states)]
 
 
-def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -> FailoverConfig:
+def new_config(
+    args: FailoverArgs, view: NodeView, found: StorageStack | None = None
+) -> FailoverConfig:
     """Return the failover's present settings, changed by the options in `args`.
 
     `found` has the layers and mounts that are on the arrays now. Raise `RequestError` if the result
     is invalid.
     """
-    found = at_level(found or Stack(), view)
+    found = at_level(found or StorageStack(), view)
     try:
         return _config(args, view, found)
     except RequestError as error:
@@ -117,7 +119,7 @@ def new_config(args: FailoverArgs, view: NodeView, found: Stack | None = None) -
             raise error from None
 
 
-def at_level(found: Stack, view: NodeView) -> Stack:
+def at_level(found: StorageStack, view: NodeView) -> StorageStack:
     """Return `found` without the mounts that the cluster's feature level cannot store, and with a
     problem for each of those."""
     if view.cluster.supports(Feature.WHOLE_STACKS):
@@ -128,7 +130,7 @@ def at_level(found: Stack, view: NodeView) -> Stack:
     return found._replace(array_parts=(), binds=(), problems=problems)
 
 
-def _config(args: FailoverArgs, view: NodeView, found: Stack) -> FailoverConfig:
+def _config(args: FailoverArgs, view: NodeView, found: StorageStack) -> FailoverConfig:
     old, states = _present_config(args, view), array_states(view)
     addresses = old.services.addresses if args.address is None else values.addresses(args.address)
     interface = values.interface(
@@ -171,7 +173,7 @@ def _config(args: FailoverArgs, view: NodeView, found: Stack) -> FailoverConfig:
     return config
 
 
-def _takes_stack_for_guests(args: FailoverArgs, old: Services, found: Stack) -> bool:
+def _takes_stack_for_guests(args: FailoverArgs, old: Services, found: StorageStack) -> bool:
     """Return whether a command with `--guest` implies `--mount=auto`.
 
     It does if layers or mounts are open on the arrays, the failover records none, and the command

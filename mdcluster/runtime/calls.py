@@ -26,9 +26,9 @@ from mdcluster.core.model.failover import Services
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.forecast.facts import NodeFacts
 from mdcluster.failover.guests.copies import Holding, Offer
-from mdcluster.failover.model.guests import Draft, Prepared
+from mdcluster.failover.model.guests import Draft, PreparedGuests
 from mdcluster.failover.model.questions import Move
-from mdcluster.failover.model.stacks import Stack
+from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime.remote import ArgumentFormat, RemoteCall
 
@@ -138,7 +138,7 @@ FAILOVER_LAYER_CHECK: Final = RemoteCall("failover_layer_check", _SERVICES, TEXT
 FAILOVER_PROGRAM_CHECK: Final = RemoteCall("failover_program_check", _NONE, TEXTS)
 FAILOVER_NFS_CHECK: Final = RemoteCall("failover_nfs_check", _LINES, TEXTS)
 """The warnings about serving these mount points by NFS."""
-FAILOVER_STACK: Final = RemoteCall("failover_stack", _LINES, record(Stack))
+FAILOVER_STACK: Final = RemoteCall("failover_stack", _LINES, record(StorageStack))
 """The layers and mounts on the arrays with these names."""
 FAILOVER_USERS: Final = RemoteCall("failover_users", _WORD, TEXTS)
 """The users of the arrays of the failover with this key, besides its services."""
@@ -165,7 +165,7 @@ GUESTS_PREPARE: Final = RemoteCall(
     ArgumentFormat[Draft](
         lambda text: from_json(Draft, json.loads(text), "draft"), lambda x: json.dumps(to_json(x))
     ),
-    record(Prepared),
+    record(PreparedGuests),
 )
 GUESTS_DRAFT: Final = RemoteCall("guests_draft", _WORD, record(Draft))
 """The draft with this token. The next two calls name a draft in the same way."""

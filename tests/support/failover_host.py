@@ -7,9 +7,9 @@ from collections import defaultdict
 from concurrent.futures import Executor, Future
 from ipaddress import ip_interface
 
-from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.host.host import Host
-from mdcluster.failover.host.network import Assignment
+from mdcluster.failover.host.network import InterfaceAddress
 from mdcluster.failover.model.records import Mailbox
 from mdcluster.failover.parts.part import PartError
 
@@ -35,7 +35,7 @@ class FakeHost:
         self.mailbox.create()
         self.now_ms, self.system_state = 1000, "running"
         self.steps, self.hanging, self.failing, self.shows = [], set(), set(), 0
-        self.addresses = [Assignment(2, ip_interface("192.0.2.1/24"))]
+        self.addresses = [InterfaceAddress(2, ip_interface("192.0.2.1/24"))]
         self.units = defaultdict(lambda: {"ActiveState": "inactive", "LoadState": "loaded"})
         for name in ("sys/fs/cgroup/cgroup.controllers", f"{DB_GROUP}/cgroup.freeze"):
             self.write(name, "0")
@@ -105,20 +105,22 @@ class FakeHost:
     async def run(self, program, *words):
         verb = words[0] if program == "systemctl" else program
         if verb == "is-system-running":
-            return Outcome(0, self.system_state)
+            return CommandOutcome(0, self.system_state)
         if verb in ("journalctl", "status"):
-            return Outcome(0, "")
+            return CommandOutcome(0, "")
         if verb == "show":
             self.shows += 1
             units = (({"Id": name} | self.units[name]).items() for name in words[3:])
-            return Outcome(0, "\n".join("".join(f"{k}={v}\n" for k, v in one) for one in units))
+            return CommandOutcome(
+                0, "\n".join("".join(f"{k}={v}\n" for k, v in one) for one in units)
+            )
         if code := await self._step(verb if len(words) < 2 else f"{verb} {words[-1]}"):
-            return Outcome(code, "")
+            return CommandOutcome(code, "")
         if verb in ("start", "stop", "mount", "umount"):
             units = words[words.index("--") + 1 :] if program == "systemctl" else ["srv-data.mount"]
             for unit in units:
                 self.set_unit(unit, "active" if verb in ("start", "mount") else "inactive")
-        return Outcome(0, "")
+        return CommandOutcome(0, "")
 
     async def run_program(self, path, _):
         return await self._step(path)

@@ -5,11 +5,11 @@ from contextlib import asynccontextmanager
 
 from mdcluster.core.model.failover import Action
 from mdcluster.failover.agent import agent, run
-from mdcluster.failover.model.records import HostSetup, Job, Plan, Spec, Volume
+from mdcluster.failover.model.records import HostSetup, Job, Plan, Spec, VolumeSpec
 from tests.support.failover_host import FakeHost
 from tests.timings import TIMEOUT_S
 
-SPEC = Spec((Volume("data", "/srv/data", "x-a=5%"),), "192.0.2.10/24", "", ("db.service",))
+SPEC = Spec((VolumeSpec("data", "/srv/data", "x-a=5%"),), "192.0.2.10/24", "", ("db.service",))
 SYSTEMD = HostSetup("a", has_systemd=True, timeout_ms=60_000)
 PROGRAMS = HostSetup("a", start_program="/start", stop_program="/stop", timeout_ms=60_000)
 STOP_STEPS = ["stop db.service", "remove address", "stop srv-data.mount"]

@@ -3,13 +3,13 @@
 import os
 
 from mdcluster.core.model.failover import Action
-from mdcluster.failover.guests.copies import Copies, Offer
+from mdcluster.failover.guests.copies import BundleCopies, Offer
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.part import Guests
 from mdcluster.failover.guests.permits import Permits
-from mdcluster.failover.guests.store import Store
+from mdcluster.failover.guests.store import BundleStore
 from mdcluster.failover.guests.virsh import Virsh
-from mdcluster.failover.host.commands import Commands, Outcome
+from mdcluster.failover.host.commands import CommandOutcome, Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.records import (
     Assignment,
@@ -20,13 +20,13 @@ from mdcluster.failover.model.records import (
     Plan,
     Progress,
     Spec,
-    Volume,
+    VolumeSpec,
 )
 from mdcluster.scheduling.workers import Workers
 from tests.support.mock_libvirt import MockLibvirt, guest_xml
 
 GUESTS = ("web", "db")
-SPEC = Spec((Volume("r"),), guests=GUESTS)
+SPEC = Spec((VolumeSpec("r"),), guests=GUESTS)
 
 
 class HostCommands(Commands):
@@ -35,7 +35,11 @@ class HostCommands(Commands):
     system_state = "running"
 
     async def run(self, *argv):
-        return Outcome(0, self.system_state) if argv[0] == "systemctl" else await super().run(*argv)
+        return (
+            CommandOutcome(0, self.system_state)
+            if argv[0] == "systemctl"
+            else await super().run(*argv)
+        )
 
 
 class GuestHost(MockLibvirt):
@@ -47,8 +51,8 @@ class GuestHost(MockLibvirt):
         self.mailbox.run_dir.mkdir()
         self.mailbox.create()
         self.mailbox.write_lease(1 << 60)
-        self.files, self.store = LibvirtFiles(self.root), Store(self.state_dir, "g")
-        self.copies = Copies(self.state_dir, "g", self.files, Workers(), lambda _: False)
+        self.files, self.store = LibvirtFiles(self.root), BundleStore(self.state_dir, "g")
+        self.copies = BundleCopies(self.state_dir, "g", self.files, Workers(), lambda _: False)
         self.commands, self.now_ms = HostCommands(self.mailbox.directory, "g"), 1000
         self.kill = os.kill
         self.wrapper = Virsh(self.commands.run, str(self.program))

@@ -5,14 +5,14 @@ from itertools import count
 
 from mdcluster.core.model.failover import Layer, LayerKind
 from mdcluster.failover.agent.check import host_problems
-from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.host.stack import find_stack
-from mdcluster.failover.model.records import HostSetup, Spec, Volume
+from mdcluster.failover.model.records import HostSetup, Spec, VolumeSpec
 from mdcluster.failover.parts.layers import Layers
 from tests.support.failover_host import FakeHost
 
 LUKS, LVM = Layer(LayerKind.LUKS, "secret"), Layer(LayerKind.LVM, "my-vg")
-SPEC = Spec((Volume("data"), Volume("/dev/mapper/my--vg-a", "/srv/a")), layers=(LUKS, LVM))
+SPEC = Spec((VolumeSpec("data"), VolumeSpec("/dev/mapper/my--vg-a", "/srv/a")), layers=(LUKS, LVM))
 SETUP = HostSetup("a", has_systemd=True)
 UNIT = "systemd-cryptsetup@secret.service"
 
@@ -59,7 +59,7 @@ class MapperHost(FakeHost):
 
     async def run(self, program, *words):
         if words[0] in ("lvmconfig", "tags"):
-            return Outcome(0, self.lvm_answers.get(words[-1], "  WARNING: any\n"))
+            return CommandOutcome(0, self.lvm_answers.get(words[-1], "  WARNING: any\n"))
         if program not in ("lvm", "dmsetup") and words[0] not in ("start", "stop"):
             return await super().run(program, *words)
         self.steps.append(" ".join(words))
@@ -73,7 +73,7 @@ class MapperHost(FakeHost):
             for link in [*self.root.glob(f"sys/block/*/holders/{own.name}")]:
                 link.unlink()
             shutil.rmtree(own)
-        return Outcome(0, f"  WARNING: any\n  my-vg|{self.report}\n")
+        return CommandOutcome(0, f"  WARNING: any\n  my-vg|{self.report}\n")
 
     @property
     def layers(self):

@@ -19,8 +19,8 @@ pytestmark = [pytest.mark.kernel("6.12"), pytest.mark.kernel_logs("blocked for m
 AGENT = "mdcluster-failover"
 IPV6 = """
 import ipaddress, sys
-from mdcluster.failover.host.network import Assignment, Network
-one = Assignment(Network().interfaces()["eth0"], ipaddress.ip_interface("fd00::200/64"))
+from mdcluster.failover.host.network import InterfaceAddress, Network
+one = InterfaceAddress(Network().interfaces()["eth0"], ipaddress.ip_interface("fd00::200/64"))
 getattr(Network(), sys.argv[1])(one)
 """
 

@@ -23,7 +23,7 @@ from mdcluster.failover.model.mount_options import chosen_options
 from mdcluster.failover.model.mount_order import copy_of
 from mdcluster.failover.model.records import Change, Job, Spec
 from mdcluster.failover.parts.layers import Layers
-from mdcluster.failover.parts.part import Part, PartError
+from mdcluster.failover.parts.part import PartError, ServicePart
 from mdcluster.failover.parts.programs import described
 from mdcluster.failover.parts.units import Units
 from mdcluster.host.mounts import mounts_of
@@ -42,7 +42,7 @@ class Running(GuestKeeper, Protocol):
 
     async def report_failure(self, detail: str) -> None: ...
 
-    async def start_parts(self, selection: Selection | None = None) -> list[Part]: ...
+    async def start_parts(self, selection: Selection | None = None) -> list[ServicePart]: ...
 
 
 class Changer:
@@ -74,7 +74,7 @@ class Changer:
             steps.cancel()
         steps.result()
 
-    async def _watch(self, parts: Sequence[Part], until: asyncio.Task[None]) -> None:
+    async def _watch(self, parts: Sequence[ServicePart], until: asyncio.Task[None]) -> None:
         """Check `parts` regularly until the task `until` ends, and report their failures.
 
         A change can take long, as with fsck, and must not hide a fault of the parts that stay.
@@ -155,7 +155,7 @@ class Changer:
             return str(error)
         return None
 
-    def _parts(self, selection: Selection) -> list[Part]:
+    def _parts(self, selection: Selection) -> list[ServicePart]:
         return parts_of(self._host, self._commands, self._run, selection)
 
     async def _drop(self, selection: Selection) -> None:
@@ -178,7 +178,7 @@ class Changer:
         devices = tuple(self._host.device(one.array, progress.setup) for one in spec.volumes)
         self._run.record(job=progress.job._replace(spec=spec), devices=devices)
 
-    async def _await_up(self, parts: Sequence[Part]) -> None:
+    async def _await_up(self, parts: Sequence[ServicePart]) -> None:
         needed = PROBATION_POLLS if any(isinstance(part, Units) for part in parts) else 0
         passed = 0
         while True:

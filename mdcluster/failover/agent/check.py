@@ -18,7 +18,7 @@ from mdcluster.failover.model.records import (
     HostSetup,
     Problem,
     Spec,
-    Volume,
+    VolumeSpec,
 )
 from mdcluster.failover.parts.address import FloatingAddress
 from mdcluster.failover.parts.layer_check import layer_obstacles, layer_problems
@@ -102,7 +102,7 @@ def _file_problems(
             yield from _mount_problems(host, volume, device, known)
 
 
-def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[Problem]:
+def _fstab_problems(host: Host, volume: VolumeSpec, device: str) -> Iterator[Problem]:
     for line in read_attribute(host.root, "etc/fstab").splitlines():
         source, point, _, options, *_ = *map(unescape, line.split()), "", "", "", ""
         is_ours = source in (device, _alias(volume)) and not volume.is_bind
@@ -114,7 +114,7 @@ def _fstab_problems(host: Host, volume: Volume, device: str) -> Iterator[Problem
             )
 
 
-def _alias(volume: Volume) -> str:
+def _alias(volume: VolumeSpec) -> str:
     """Return the symbolic link by which /etc/fstab may name the volume's device: /dev/md/NAME for
     an array, or /dev/GROUP/VOLUME for a logical volume.
 
@@ -128,7 +128,9 @@ def _alias(volume: Volume) -> str:
     return "/dev/" + "-".join(part.replace("-", "/") for part in name.split("--"))
 
 
-def _mount_problems(host: Host, volume: Volume, device: str, known: set[str]) -> Iterator[Problem]:
+def _mount_problems(
+    host: Host, volume: VolumeSpec, device: str, known: set[str]
+) -> Iterator[Problem]:
     """Yield this host's problems with mounting `device` on the volume's mount point.
 
     `known` has the failover's mount points, before and after the change that is being checked. If

@@ -12,7 +12,7 @@ from mdcluster.failover.model.records import HostSetup, Spec
 from mdcluster.failover.parts.address import HeldAddress
 from mdcluster.failover.parts.layers import Layers, name_clashes
 from mdcluster.failover.parts.mounts import BindMount, MountPart
-from mdcluster.failover.parts.part import Part, PartError
+from mdcluster.failover.parts.part import PartError, ServicePart
 from mdcluster.failover.parts.programs import Programs
 from mdcluster.failover.parts.units import Units
 from mdcluster.failover.parts.users import OtherUsers
@@ -37,14 +37,14 @@ def require_valid(host: Host, setup: HostSetup, spec: Spec) -> None:
 
 def parts_of(
     host: Host, commands: Commands, run: GuestKeeper, selection: Selection | None = None
-) -> list[Part]:
+) -> list[ServicePart]:
     """Return a failover's parts, such as its mounts, addresses and units, in their starting order.
 
     `run` has the failover's saved state on this host, and `selection` limits the parts. The list is
     empty until `run` has recorded its devices, since no part can exist before that.
     """
     progress = run.progress
-    spec, setup, parts = progress.job.spec, progress.setup, list[Part]()
+    spec, setup, parts = progress.job.spec, progress.setup, list[ServicePart]()
     if not progress.devices:
         return []
     points = frozenset(one.mount_point for one in spec.mounts)
@@ -69,7 +69,7 @@ def parts_of(
     return parts
 
 
-async def stop_premature_units(parts: list[Part]) -> None:
+async def stop_premature_units(parts: list[ServicePart]) -> None:
     """Stop the failover's units if they run while one of its mounts is missing.
 
     They would go on writing to the directory that the mount is about to hide.

@@ -28,7 +28,7 @@ from mdcluster.failover.agent.phases import (
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.host.systemd import SystemdError, triggers_of
 from mdcluster.failover.model.records import GuestProgress, HostSetup, Job, Progress, Spec
-from mdcluster.failover.parts.part import Part, PartError
+from mdcluster.failover.parts.part import PartError, ServicePart
 from mdcluster.failover.parts.programs import NotBegunError, Programs
 from mdcluster.failover.parts.units import Units
 from mdcluster.failover.parts.users import OtherUsers
@@ -46,11 +46,11 @@ SLOW_STEP_MS: Final = 4000
 """A part's slow step is reported only after this time, since each report costs a commit."""
 
 
-class _Failures(NamedTuple):
+class _StopFailures(NamedTuple):
     """The attempts in a row that have failed to stop the same part of a failover, such as a
     mount."""
 
-    part: Part | None
+    part: ServicePart | None
     first_ms: int
     last_ms: int
 
@@ -75,10 +75,10 @@ class Run:
         self._wanted = progress.job
         self._stopping_since_ms: int | None = None
         self._interruptible: asyncio.Task[float] | None = None
-        self._failures = _Failures(None, 0, 0)
+        self._failures = _StopFailures(None, 0, 0)
         self._points_before_services: set[str] | None = None
         self._retry_s = RETRY_MIN_S
-        self._built_parts: tuple[object, list[Part]] = None, []
+        self._built_parts: tuple[object, list[ServicePart]] = None, []
         self._step_since_ms: int | None = None
 
     @property
@@ -158,7 +158,7 @@ class Run:
                 if self.progress.state is not ServiceState.FAILED:
                     self._update(is_started=False)  # A timeout may have ended a frozen unit.
 
-    def _tell_parts(self, step: Callable[[Part], None]) -> None:
+    def _tell_parts(self, step: Callable[[ServicePart], None]) -> None:
         for part in self._parts():
             try:
                 step(part)
@@ -189,7 +189,7 @@ class Run:
         elif self._host.now_ms() - self._step_since_ms >= SLOW_STEP_MS:
             self._update(state=ServiceState.STARTING, step=busy.step, detail=busy.outage)
 
-    def _parts(self) -> list[Part]:
+    def _parts(self) -> list[ServicePart]:
         """Return the failover's parts, such as its mounts, addresses and units.
 
         They remember earlier observations, such as a unit's crashes. So they are built anew only
@@ -295,7 +295,7 @@ class Run:
         else:
             self._update(is_started=True)
 
-    async def start_parts(self, selection: Selection | None = None) -> list[Part]:
+    async def start_parts(self, selection: Selection | None = None) -> list[ServicePart]:
         """Start the failover's parts, such as its mounts, addresses and units, and return them.
 
         With a `selection`, only the selected parts are started.
@@ -384,7 +384,7 @@ class Run:
         self._update(state=ServiceState.DOWN, detail="")
         return 0
 
-    async def _try_to_stop(self, parts: Sequence[Part]) -> bool:
+    async def _try_to_stop(self, parts: Sequence[ServicePart]) -> bool:
         self._stopping_since_ms = self._stopping_since_ms or self._host.now_ms()
         part = None
         try:
@@ -405,7 +405,7 @@ class Run:
                 self._stopping_since_ms = now_ms
             is_repeated = self.stop_error and part is self._failures.part
             first_ms = self._failures.first_ms if is_repeated else now_ms
-            self._failures = _Failures(part, first_ms, now_ms)
+            self._failures = _StopFailures(part, first_ms, now_ms)
             self.stop_error, self._retry_s = str(error), doubled(self._retry_s, RETRY_MAX_S)
             return False
         self._stopping_since_ms, self.stop_error, self._retry_s = None, "", RETRY_MIN_S

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from mdcluster.core.model.failover import LayerKind
-from mdcluster.failover.guests.domain import Disk, Domain, GuestError, SourceKind, parse_domain
+from mdcluster.failover.guests.domain import Domain, GuestDisk, GuestError, SourceKind, parse_domain
 from mdcluster.failover.guests.libvirt_files import VARIABLES_DIRECTORY, LibvirtFiles
 from mdcluster.failover.guests.virsh import Virsh, VirshError
 from mdcluster.failover.model.records import MAPPER, Blocker, Hazard, Problem, Spec
@@ -42,7 +42,7 @@ def storage_problems(domain: Domain, spec: Spec) -> Iterator[Problem]:
             yield from _disk_problems(f"the disk {disk.target} of {domain.name}", disk, spec)
 
 
-def _disk_problems(subject: str, disk: Disk, spec: Spec) -> Iterator[Problem]:
+def _disk_problems(subject: str, disk: GuestDisk, spec: Spec) -> Iterator[Problem]:
     if disk.kind is SourceKind.NETWORK:
         yield Hazard(
             f"{subject} is on the network, where no fence protects it; move it to an array"

@@ -16,7 +16,7 @@ from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.packing import Packer, is_applied
 from mdcluster.failover.guests.processes import find_qemu
-from mdcluster.failover.guests.store import BundleSet, Store
+from mdcluster.failover.guests.store import BundleSet, BundleStore
 from mdcluster.scheduling.workers import Workers
 
 FILES_DEADLINE_MS: Final = 30_000
@@ -58,7 +58,7 @@ Fetch = Callable[[str, str], Awaitable[str]]
 """A function that fetches one bundle from the offering host, given a set's digest and a guest."""
 
 
-class Copies:
+class BundleCopies:
     """Packs, offers and fetches one failover's bundles on this host. A bundle holds a guest's
     definition, UEFI variables and TPM state, and a set has one bundle for each guest.
 
@@ -77,7 +77,7 @@ class Copies:
         migration that was never resumed. It may block."""
         self.files, self._workers, self._failover = files, workers, failover
         self._may_be_arriving = may_be_arriving
-        self._store = Store(state_dir, failover)
+        self._store = BundleStore(state_dir, failover)
         self._packer = Packer(files, self._store)
         self.latest = ""
         """The digest of the set that was last packed here, or last fetched from another host."""

@@ -23,7 +23,7 @@ class SourceKind(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Disk:
+class GuestDisk:
     target: str
     kind: SourceKind
     source: str
@@ -49,7 +49,7 @@ class Domain:
     memory_kib: int
     machine: Machine
     cpu: str  # the XML of a named CPU model, or '' if the guest takes the host's
-    disks: tuple[Disk, ...]
+    disks: tuple[GuestDisk, ...]
     bridges: tuple[str, ...]  # and the interfaces to which the guest attaches directly
     networks: tuple[str, ...]
     boot_files: tuple[str, ...]  # the firmware, and a kernel that QEMU loads itself
@@ -117,7 +117,7 @@ def _named_cpu(cpu: Element | None) -> str:
     return "" if cpu.get("check") == "none" else ElementTree.tostring(cpu, "unicode").strip()
 
 
-def _disk(disk: Element) -> Disk | None:
+def _disk(disk: Element) -> GuestDisk | None:
     """Parse a <disk> element. Return None for an empty drive."""
     source, driver, target = disk.find("source"), disk.find("driver"), disk.find("target")
     if source is None:
@@ -131,7 +131,7 @@ def _disk(disk: Element) -> Disk | None:
         name = name or source.get("dir") or source.get("path") or ""
     if not name:
         return None
-    return Disk(
+    return GuestDisk(
         target="" if target is None else target.get("dev", ""),
         kind=kind,
         source=name,

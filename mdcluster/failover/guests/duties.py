@@ -17,9 +17,9 @@ from typing import Any, Protocol
 
 from mdcluster.core.model.failover import Duty, GuestState
 from mdcluster.failover.guests import obstacles
-from mdcluster.failover.guests.permits import Mark, Permits
+from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.processes import GuestProcesses
-from mdcluster.failover.guests.sending import Place, Result, Transfer
+from mdcluster.failover.guests.sending import GuestMigration, MigrationResult, Place
 from mdcluster.failover.guests.virsh import State, Virsh, VirshError
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
@@ -88,7 +88,7 @@ class Duties:
         never resumed. Raise `VirshError` if libvirt prevents that.
         """
         if assignment.duty is not Duty.ALONE:
-            self._permits.withdraw(self._guests, Mark.MAY_START)
+            self._permits.withdraw(self._guests, GuestMark.MAY_START)
         if self._saved.guest:
             guest = self._saved.guest
             result = await self._transfer().recover()
@@ -108,7 +108,7 @@ class Duties:
         if assignment.duty is Duty.RECEIVE:
             self._save(is_admitting=True)
             for guest in self._guests:
-                self._permits.give(guest, Mark.MAY_ARRIVE)
+                self._permits.give(guest, GuestMark.MAY_ARRIVE)
         if assignment.turn == self._saved.turn:
             return
         error = ""
@@ -174,14 +174,14 @@ class Duties:
     def _show_progress(self, step: str, percent: int) -> None:
         self._save(step=f"{step}, {percent} %" if percent else step)
 
-    def _transfer(self) -> Transfer:
+    def _transfer(self) -> GuestMigration:
         def may_resume() -> bool:
             return self.assignment.duty is not Duty.ALONE
 
         route = self._saved.guest, self._saved.peer
-        return Transfer(self._host, self._commands, self._libvirt, route, may_resume)
+        return GuestMigration(self._host, self._commands, self._libvirt, route, may_resume)
 
-    def _end_transfer(self, result: Result, assignment: Assignment) -> None:
+    def _end_transfer(self, result: MigrationResult, assignment: Assignment) -> None:
         """Record the result of one guest's migration, and forget the guest if it has left.
 
         A failure to send also marks the task (`assignment`) as ended in the same write, so that a

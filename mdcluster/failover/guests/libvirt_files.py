@@ -7,7 +7,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from mdcluster.failover.guests.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
-from mdcluster.failover.guests.permits import Mark
+from mdcluster.failover.guests.permits import GuestMark
 from mdcluster.host.files import read_bounded
 
 VARIABLES_DIRECTORY: Final = PurePosixPath("/var/lib/libvirt/qemu/nvram")
@@ -73,7 +73,7 @@ class LibvirtFiles:
         return (self.root / _HOOK).exists() and not self.has_current_hook()
 
     def has_current_hook(self) -> bool:
-        return Mark.MAY_START in _read_text(self.root / _HOOK)
+        return GuestMark.MAY_START in _read_text(self.root / _HOOK)
 
     def has_secret(self, uuid: str) -> bool:
         return (self.root / f"etc/libvirt/secrets/{uuid}.xml").exists()

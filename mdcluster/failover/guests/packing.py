@@ -27,7 +27,7 @@ from mdcluster.failover.guests.bundles import (
 )
 from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.store import Store, write_private
+from mdcluster.failover.guests.store import BundleStore, write_private
 from mdcluster.host.files import read_bounded, sync_dir
 
 READINGS_MAX: Final = 10
@@ -45,7 +45,7 @@ class Packer:
     """Packs the definition, UEFI variables and TPM state of each of a failover's guests into a
     bundle. It reads a guest's files again only if they have changed."""
 
-    def __init__(self, files: LibvirtFiles, store: Store) -> None:
+    def __init__(self, files: LibvirtFiles, store: BundleStore) -> None:
         self._files, self._store = files, store
         self._readings: dict[str, _Reading] = {}
 

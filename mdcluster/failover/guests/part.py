@@ -23,16 +23,16 @@ from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.duties import Duties, GuestKeeper
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.packing import is_applied, restore_state
-from mdcluster.failover.guests.permits import Mark, Permits
+from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.processes import GuestProcesses
 from mdcluster.failover.guests.reactions import Reaction, reaction_to, recent_crashes
-from mdcluster.failover.guests.store import Store
-from mdcluster.failover.guests.virsh import Condition, Virsh, VirshError, condition_of
+from mdcluster.failover.guests.store import BundleStore
+from mdcluster.failover.guests.virsh import GuestCondition, Virsh, VirshError, condition_of
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.records import Assignment, GuestOrder, GuestProgress, HostSetup
-from mdcluster.failover.parts.part import Part, PartError
+from mdcluster.failover.parts.part import PartError, ServicePart
 from mdcluster.scheduling.workers import IoTimeoutError
 
 log = logging.getLogger("mdcluster.daemon")
@@ -57,7 +57,7 @@ def libvirt_files(host: Host, setup: HostSetup) -> LibvirtFiles:
     return LibvirtFiles(host.root / setup.libvirt_root.lstrip("/"))
 
 
-class Guests(Part):
+class Guests(ServicePart):
     def __init__(
         self, host: Host, commands: Commands, keeper: GuestKeeper, guests: Sequence[str]
     ) -> None:
@@ -66,7 +66,7 @@ class Guests(Part):
         self._host, self._commands, self._keeper, self._guests = host, commands, keeper, guests
         setup = keeper.progress.setup
         self._files = libvirt_files(host, setup)
-        self._store = Store(Path(setup.state_dir), keeper.progress.job.group)
+        self._store = BundleStore(Path(setup.state_dir), keeper.progress.job.group)
         self._virsh = Virsh(commands.run, setup.virsh_program)
         self._processes = GuestProcesses(host, self._files)
         self._permits = Permits(host.mailbox.directory)
@@ -190,22 +190,24 @@ class Guests(Part):
         self.step, self.outage = "waiting for libvirt", f"the guests are not watched: {error}"
         return False
 
-    async def _condition(self, guest: str, conditions: Mapping[str, Condition]) -> Condition | None:
+    async def _condition(
+        self, guest: str, conditions: Mapping[str, GuestCondition]
+    ) -> GuestCondition | None:
         """Return the guest's condition, or None if libvirt does not know the guest.
 
         A restarted libvirtd cannot tell a shutdown from a crash. So if a running guest seems to
         have died, the guest's log decides.
         """
         condition = conditions.get(guest)
-        if condition is Condition.DIED and self._known[guest].state in _WITH_QEMU:
+        if condition is GuestCondition.DIED and self._known[guest].state in _WITH_QEMU:
             log_file = self._files.log_file(guest)
             with suppress(GuestError):
                 if await self._in_thread(partial(last_stop.was_intended, log_file)):
-                    return Condition.SHUT_DOWN
+                    return GuestCondition.SHUT_DOWN
         return condition
 
     async def _tend(
-        self, guest: str, conditions: Mapping[str, Condition], order: GuestOrder | None
+        self, guest: str, conditions: Mapping[str, GuestCondition], order: GuestOrder | None
     ) -> bool:
         """Record the condition that libvirt reports for one guest, and start or restart the guest
         if that is due. `order` names the definitions to start from; without it, nothing starts.
@@ -253,13 +255,15 @@ class Guests(Part):
                 self._permit(guest)
         return True
 
-    async def _start(self, guest: str, seen: Condition | None, order: GuestOrder | None) -> None:
+    async def _start(
+        self, guest: str, seen: GuestCondition | None, order: GuestOrder | None
+    ) -> None:
         if order is None:
             return  # The arrays are shared, or the daemon has restarted and will soon repeat it.
         self.step = f"starting the guest {guest}"
         try:
             bundle = await self._prepare(guest, order)
-            if seen is Condition.PANICKED:
+            if seen is GuestCondition.PANICKED:
                 await self._virsh.destroy(guest)
             wanted = {guest: bundle.domain.memory_kib}
             if lack := await self._in_thread(partial(memory.shortfall, self._files, wanted)):
@@ -300,7 +304,7 @@ class Guests(Part):
 
     def _permit(self, guest: str) -> None:
         if self._is_alone:
-            self._permits.give(guest, Mark.MAY_START)
+            self._permits.give(guest, GuestMark.MAY_START)
 
     def _require_some_guest(self) -> None:
         guests = [self._known[guest] for guest in self._guests]
@@ -334,9 +338,9 @@ class Guests(Part):
                 await self._shut_down()
         await self._end_by_force()
 
-    async def _ask_to_end(self, guest: str, condition: Condition | None) -> None:
+    async def _ask_to_end(self, guest: str, condition: GuestCondition | None) -> None:
         now_ms = self._host.now_ms()
-        if condition in (Condition.IO_ERROR, Condition.PANICKED):
+        if condition in (GuestCondition.IO_ERROR, GuestCondition.PANICKED):
             self._processes.kill([guest])  # It could not react.
         elif now_ms >= self._asked_ms.get(guest, -POWER_BUTTON_MS) + POWER_BUTTON_MS:
             self._asked_ms[guest] = now_ms
@@ -362,7 +366,7 @@ class Guests(Part):
         return self._is_killed or self._keeper.progress.job.action is Action.ABORT
 
     async def _shut_down(self) -> None:
-        conditions: dict[str, Condition] = {}
+        conditions: dict[str, GuestCondition] = {}
         with suppress(VirshError, PartError):  # The kill at the end of the stop makes up for it.
             await self._duties.end_earlier(Assignment())
         with suppress(VirshError):
@@ -376,16 +380,16 @@ class Guests(Part):
                 await self._ask_to_end(guest, conditions.get(guest))
             await asyncio.sleep(POLL_S)
 
-    async def _note_last_changes(self, conditions: Mapping[str, Condition]) -> None:
+    async def _note_last_changes(self, conditions: Mapping[str, GuestCondition]) -> None:
         """Record which guests were shut down or started since the last poll, so that the next owner
         starts the right ones."""
         for guest, known in self._known.items():
             if known.is_stopping or guest not in self._guests:
                 continue
             condition = await self._condition(guest, conditions)
-            if condition is Condition.ACTIVE and self._processes.is_running(guest):
+            if condition is GuestCondition.ACTIVE and self._processes.is_running(guest):
                 self._note(guest, state=GuestState.RUNNING, detail="")
-            elif condition is Condition.SHUT_DOWN and known.state in _WITH_QEMU:
+            elif condition is GuestCondition.SHUT_DOWN and known.state in _WITH_QEMU:
                 if await self._is_host_shutting_down():
                     return
                 self._note(guest, state=GuestState.OFF, detail="")

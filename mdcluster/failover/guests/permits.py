@@ -9,7 +9,7 @@ from enum import StrEnum
 from pathlib import Path
 
 
-class Mark(StrEnum):
+class GuestMark(StrEnum):
     LISTED = "listed"  # A failover has this guest, so it needs one of the other marks.
     MAY_START = "may-start"
     MAY_ARRIVE = "may-arrive"  # by a live migration
@@ -20,26 +20,26 @@ class Permits:
     def __init__(self, mailbox_directory: Path) -> None:
         self._directory = mailbox_directory / "guests"
 
-    def give(self, guest: str, mark: Mark) -> None:
+    def give(self, guest: str, mark: GuestMark) -> None:
         if not (path := self._directory / f"{guest}.{mark}").exists():
             self._directory.mkdir(exist_ok=True)
             path.touch()
 
     def revoke(self, guests: Collection[str]) -> None:
-        self.withdraw(guests, Mark.MAY_START)
+        self.withdraw(guests, GuestMark.MAY_START)
         self.end_arrivals(guests)
 
     def end_arrivals(self, guests: Collection[str]) -> None:
-        for mark in (Mark.MAY_ARRIVE, Mark.ARRIVING):
+        for mark in (GuestMark.MAY_ARRIVE, GuestMark.ARRIVING):
             self.withdraw(guests, mark)
 
-    def withdraw(self, guests: Collection[str], mark: Mark) -> None:
+    def withdraw(self, guests: Collection[str], mark: GuestMark) -> None:
         for guest in guests:
             (self._directory / f"{guest}.{mark}").unlink(missing_ok=True)
 
     def list_only(self, guests: Collection[str]) -> None:
-        for path in self._directory.glob(f"*.{Mark.LISTED}"):
+        for path in self._directory.glob(f"*.{GuestMark.LISTED}"):
             if path.stem not in guests:
                 path.unlink()
         for guest in guests:
-            self.give(guest, Mark.LISTED)
+            self.give(guest, GuestMark.LISTED)

@@ -5,7 +5,7 @@ from typing import Final
 
 from mdcluster.core.model.failover import GuestState, GuestStatus
 from mdcluster.core.rules.failover.lifecycle import clipped
-from mdcluster.failover.guests.virsh import Condition
+from mdcluster.failover.guests.virsh import GuestCondition
 from mdcluster.failover.model.records import GuestProgress, Progress
 
 RESTARTS_MAX: Final = 3
@@ -23,22 +23,22 @@ class Reaction(Enum):
     LEAVE = auto()  # it stays as it is until somebody runs `virsh start`
 
 
-def reaction_to(condition: Condition | None, known: GuestProgress, now_ms: int) -> Reaction:
+def reaction_to(condition: GuestCondition | None, known: GuestProgress, now_ms: int) -> Reaction:
     """Return what the agent should do about a guest, given its condition and its saved state.
 
     `condition` is None if libvirt does not know the guest. libvirt's reason for a stop counts only
     if the guest has run since this host last started the failover. Otherwise, the reason is left
     over from an earlier stop of the whole failover.
     """
-    if condition is Condition.ACTIVE:
+    if condition is GuestCondition.ACTIVE:
         return Reaction.NOTE_RUNNING
-    if condition is Condition.IO_ERROR:
+    if condition is GuestCondition.IO_ERROR:
         return Reaction.NOTE_IO_ERROR
     if known.state in (GuestState.OFF, GuestState.CRASHED):
         return Reaction.LEAVE
-    if known.state is GuestState.UNSTARTED and condition is not Condition.PANICKED:
+    if known.state is GuestState.UNSTARTED and condition is not GuestCondition.PANICKED:
         return Reaction.START
-    if condition is Condition.SHUT_DOWN:
+    if condition is GuestCondition.SHUT_DOWN:
         return Reaction.NOTE_OFF
     return Reaction.RESTART if recent_crashes(known, now_ms) < RESTARTS_MAX else Reaction.GIVE_UP
 

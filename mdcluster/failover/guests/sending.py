@@ -45,12 +45,12 @@ class Place(Enum):
     THERE = auto()
 
 
-class Result(NamedTuple):
+class MigrationResult(NamedTuple):
     """The outcome of one guest's migration.
 
     With `HERE`, `error` says why the migration has failed. It is '' if the migration was called
-    off, or if the result is from `Transfer.recover`, which does not know the cause. With `THERE`,
-    `error` says why the guest could not be resumed, and is '' if it was resumed.
+    off, or if the result is from `GuestMigration.recover`, which does not know the cause. With
+    `THERE`, `error` says why the guest could not be resumed, and is '' if it was resumed.
     """
 
     place: Place
@@ -84,7 +84,7 @@ def percent_sent(job_info: str) -> int:
     return 10 * min(int(10 * (1 - sizes["remaining"] / sizes["total"])), 9)
 
 
-class Transfer:
+class GuestMigration:
     """Migrates one guest from this host to another node, and resumes the guest there."""
 
     def __init__(
@@ -106,7 +106,7 @@ class Transfer:
 
     async def run(
         self, is_wanted: Callable[[], bool], on_progress: Callable[[int], None]
-    ) -> Result:
+    ) -> MigrationResult:
         """Migrate the guest, resume it on the target, and return which host has it.
 
         The migration is aborted once `is_wanted` returns False. `on_progress` gets the percentage
@@ -138,9 +138,11 @@ class Transfer:
         result = await self.recover()
         if result.place is Place.THERE or not is_wanted():
             return result
-        return Result(Place.HERE, f"{self._guest} did not migrate: {error or 'it is still here'}")
+        return MigrationResult(
+            Place.HERE, f"{self._guest} did not migrate: {error or 'it is still here'}"
+        )
 
-    async def recover(self) -> Result:
+    async def recover(self) -> MigrationResult:
         """Settle a migration whose `virsh migrate` has failed or was killed, and return which host
         has the guest.
 
@@ -160,7 +162,7 @@ class Transfer:
             # Only this host resumes the peer's copy, so that one has not run.
             await self._virsh.call("resume", "--domain", self._guest)
         if not (state and state.has_migrated):
-            return Result(Place.HERE)
+            return MigrationResult(Place.HERE)
         async with self._remote_shell() as shell:
             return await self._resume(shell)
 
@@ -204,7 +206,7 @@ class Transfer:
         argv = self._virsh.program, "--quiet", "--connect", uri_of(self._peer)
         return self._commands.dialogue(*argv)
 
-    async def _resume(self, open_shell: Dialogue) -> Result:
+    async def _resume(self, open_shell: Dialogue) -> MigrationResult:
         deadline_ms = self._host.now_ms() + RESUME_MS
         cause, may_pass = await self._try_resume(open_shell)
         while may_pass and self._may_resume() and self._host.now_ms() < deadline_ms:
@@ -213,7 +215,7 @@ class Transfer:
             async with self._remote_shell() as shell:
                 cause, may_pass = await self._try_resume(shell)
         lost = f"{self._guest} could not be resumed on {self._peer}, and starts afresh: {cause}"
-        return Result(Place.THERE, lost if cause else "")
+        return MigrationResult(Place.THERE, lost if cause else "")
 
     async def _try_resume(self, shell: Dialogue) -> _Attempt:
         if not self._may_resume():

@@ -35,7 +35,7 @@ not have committed it yet."""
 BundleSet = Mapping[str, Bundle]
 
 
-class Store:
+class BundleStore:
     def __init__(self, state_dir: Path, failover: str) -> None:
         self._directory = state_dir / "guests" / _plain(failover)
         self._cache: dict[str, tuple[int, BundleSet]] = {}

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from xml.etree import ElementTree
 
 from mdcluster.failover.guests.domain import GuestError, Machine
-from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.host.commands import CommandOutcome
 
 URI: Final = "qemu:///system"
 QUERY_TIMEOUT_MS: Final = 20_000
@@ -23,7 +23,7 @@ class VirshError(GuestError):
     """libvirt has refused a call, or has not answered it."""
 
 
-class Condition(Enum):
+class GuestCondition(Enum):
     """libvirt's state and reason of a guest, reduced to the cases that need different actions."""
 
     ACTIVE = auto()  # also while it shuts down, sleeps, or is paused by a command
@@ -36,19 +36,19 @@ class Condition(Enum):
 # These are the numbers of virDomainState and its reasons, which libvirt never changes.
 _RUNNING, _PAUSED, _SHUT_OFF, _CRASHED = 1, 3, 5, 6
 _STARTING_UP, _MIGRATING, _MIGRATED = 11, 2, 4
-_PAUSED_CONDITIONS: Final = {5: Condition.IO_ERROR, 10: Condition.PANICKED}
+_PAUSED_CONDITIONS: Final = {5: GuestCondition.IO_ERROR, 10: GuestCondition.PANICKED}
 _INTENDED_STOPS: Final = {1: "shutdown", 2: "destroyed", 4: "migrated", 5: "saved", 7: "snapshot"}
 _STATISTICS: Final = re.compile(
     r"^Domain: '(.*)'\n +state\.state=(\d+)\n +state\.reason=(\d+)", re.M
 )
 
 
-def condition_of(state: int, reason: int) -> Condition:
+def condition_of(state: int, reason: int) -> GuestCondition:
     if state == _SHUT_OFF:
-        return Condition.SHUT_DOWN if reason in _INTENDED_STOPS else Condition.DIED
+        return GuestCondition.SHUT_DOWN if reason in _INTENDED_STOPS else GuestCondition.DIED
     if state == _PAUSED:
-        return _PAUSED_CONDITIONS.get(reason, Condition.ACTIVE)
-    return Condition.PANICKED if state == _CRASHED else Condition.ACTIVE
+        return _PAUSED_CONDITIONS.get(reason, GuestCondition.ACTIVE)
+    return GuestCondition.PANICKED if state == _CRASHED else GuestCondition.ACTIVE
 
 
 class State(NamedTuple):
@@ -89,7 +89,7 @@ class State(NamedTuple):
 
 class Virsh:
     def __init__(
-        self, run: Callable[..., Awaitable[Outcome]], program: str = "", uri: str = URI
+        self, run: Callable[..., Awaitable[CommandOutcome]], program: str = "", uri: str = URI
     ) -> None:
         self._run, self.program, self._uri = run, program or "virsh", uri
 
@@ -109,11 +109,11 @@ class Virsh:
             cause = f"cannot run {self.program}: {error.strerror}"
             raise VirshError(f"{cause}; install libvirt-clients") from None
         if done.code:
-            cause = Outcome(done.code, done.output.replace("error: ", "")).summary
+            cause = CommandOutcome(done.code, done.output.replace("error: ", "")).summary
             raise VirshError(f"virsh {verb} has failed: {cause}")
         return done.output
 
-    async def conditions(self, deadline_s: float = QUERY_S) -> dict[str, Condition]:
+    async def conditions(self, deadline_s: float = QUERY_S) -> dict[str, GuestCondition]:
         return {name: condition_of(*one) for name, one in (await self.states(deadline_s)).items()}
 
     async def states(self, deadline_s: float = QUERY_S) -> dict[str, State]:

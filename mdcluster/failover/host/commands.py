@@ -33,7 +33,7 @@ class ExecError(OSError):
     """The program could not be started, so it has had no effect."""
 
 
-class Outcome(NamedTuple):
+class CommandOutcome(NamedTuple):
     code: int
     output: str
 
@@ -81,7 +81,7 @@ class Dialogue:
     If the program still runs at the end of the `async with`, it is killed.
     """
 
-    def __init__(self, run: Callable[[int], Coroutine[Any, Any, Outcome]]) -> None:
+    def __init__(self, run: Callable[[int], Coroutine[Any, Any, CommandOutcome]]) -> None:
         self._run = run
 
     async def __aenter__(self) -> Self:
@@ -90,14 +90,14 @@ class Dialogue:
         await asyncio.sleep(0)
         return self
 
-    async def finish(self, text: str) -> Outcome:
+    async def finish(self, text: str) -> CommandOutcome:
         """Give the program all of its input, which must be short, and wait for its end."""
         self._near.sendall(text.encode())
         self._near.close()
         try:
             return await self._task
         except OSError as error:
-            return Outcome(1, f"error: {error}")
+            return CommandOutcome(1, f"error: {error}")
 
     async def __aexit__(self, *_: object) -> None:
         if not self._task.cancel() and not self._task.cancelled():
@@ -115,13 +115,13 @@ class Commands:
     def __init__(self, directory: Path, owner: str) -> None:
         self._directory, self._owner = directory, owner
 
-    async def run(self, *argv: str) -> Outcome:
+    async def run(self, *argv: str) -> CommandOutcome:
         return await self._capture(argv, _Kind.CHILD)
 
     def dialogue(self, *argv: str) -> Dialogue:
         return Dialogue(partial(self._capture, argv, _Kind.CHILD))
 
-    async def run_to_end(self, *argv: str) -> Outcome:
+    async def run_to_end(self, *argv: str) -> CommandOutcome:
         """Run a command that must not be killed halfway, such as fsck.
 
         The command keeps running if this call is cancelled or the agent ends. It starts only after
@@ -154,11 +154,11 @@ class Commands:
 
     async def _capture(
         self, argv: tuple[str, ...], kind: _Kind, stdin: int = subprocess.DEVNULL
-    ) -> Outcome:
+    ) -> CommandOutcome:
         with open(os.memfd_create("output"), errors="replace") as output:
             code = await self._wait(_spawn(argv, {}, output, stdin), kind)
             output.seek(0)
-            return Outcome(code, output.read())
+            return CommandOutcome(code, output.read())
 
     async def _wait(self, process: subprocess.Popen[bytes], kind: _Kind) -> int:
         marker = self._directory / f"{self._owner}.{process.pid}.{kind}"

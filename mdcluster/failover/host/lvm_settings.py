@@ -6,16 +6,16 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.model.records import MAPPER
 
-Run = Callable[..., Awaitable[Outcome]]
+Run = Callable[..., Awaitable[CommandOutcome]]
 """A function that runs a command, given as one argument for each word."""
 
 _ANY_HOST_TAG: Final = "@*"
 
 
-class Admission(Enum):
+class LvmAdmission(Enum):
     ADMITTED = auto()
     SKIPPED = auto()
     # The tags are in the group's metadata, which only the owner of the arrays can read.
@@ -31,24 +31,24 @@ class VolumeList(NamedTuple):
     entries: tuple[str, ...] | None  # None if the setting is absent
     has_host_tags: bool
 
-    def admission(self, group: str, devices: Collection[str] = ()) -> Admission:
+    def admission(self, group: str, devices: Collection[str] = ()) -> LvmAdmission:
         """Return whether LVM would activate the volumes of the volume group `group` among
         `devices`, would skip them, or would decide by their tags.
 
         If `devices` has no volume of that group, the admission of any one volume is enough.
         """
         if self.entries is None:  # With host tags, LVM's default is the list ["@*"].
-            return Admission.DEPENDS_ON_TAGS if self.has_host_tags else Admission.ADMITTED
+            return LvmAdmission.DEPENDS_ON_TAGS if self.has_host_tags else LvmAdmission.ADMITTED
         prefix = _device(group, "")
         needed = {one for one in devices if re.match(f"{re.escape(prefix)}[^-]", one)}
         pairs = (entry.partition("/") for entry in self.entries)
         listed = {_device(group, volume) for name, _, volume in pairs if name == group and volume}
         if group in self.entries or (listed and needed <= listed):
-            return Admission.ADMITTED
+            return LvmAdmission.ADMITTED
         tags = {entry for entry in self.entries if entry.startswith("@")}
         if tags - {_ANY_HOST_TAG} or (tags and self.has_host_tags):
-            return Admission.DEPENDS_ON_TAGS
-        return Admission.SKIPPED
+            return LvmAdmission.DEPENDS_ON_TAGS
+        return LvmAdmission.SKIPPED
 
     def cure(self, group: str) -> str:
         if self.entries is None:
@@ -87,6 +87,6 @@ async def visible_devices(run: Run, root: Path) -> set[str] | None:
     return {path for line in entries for path in re.findall(r"\b(?:ID|DEV)NAME=(/\S+)", line)}
 
 
-def _setting(done: Outcome, name: str) -> str | None:
+def _setting(done: CommandOutcome, name: str) -> str | None:
     found = re.search(rf"^\s*{name}=(.*)$", done.output, re.MULTILINE)
     return found[1].strip() if found else None

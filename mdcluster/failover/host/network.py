@@ -24,13 +24,13 @@ _IFA_F_NODAD: Final = 2
 _FOREVER: Final = 0xFFFFFFFF
 
 
-class Assignment(NamedTuple):
+class InterfaceAddress(NamedTuple):
     interface: int
     address: Address
 
 
 class Network:
-    def assignments(self) -> list[Assignment]:
+    def assignments(self) -> list[InterfaceAddress]:
         """Return all addresses. A subnet's primary address comes before its secondaries."""
         found = []
         for body in _request(_RTM_GETADDR, _NLM_F_DUMP, bytes(_IFADDRMSG.size)):
@@ -38,25 +38,25 @@ class Network:
             values = dict(_attributes(body[_IFADDRMSG.size :]))
             packed = values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS)
             if packed and family in (socket.AF_INET, socket.AF_INET6):
-                found.append(Assignment(interface, ip_interface((packed, prefix))))
+                found.append(InterfaceAddress(interface, ip_interface((packed, prefix))))
         return found
 
     def interfaces(self) -> dict[str, int]:
         return {name: number for number, name in socket.if_nameindex()}
 
-    def add(self, one: Assignment) -> None:
+    def add(self, one: InterfaceAddress) -> None:
         # A deprecated IPv6 address does not become the source of the host's own connections.
         deprecated = _attribute(_IFA_CACHEINFO, struct.pack("=4I", 0, _FOREVER, 0, 0))
         body = _describe(one) + (deprecated if one.address.version == 6 else b"")
         _request(_RTM_NEWADDR, _NLM_F_ACK | _NLM_F_CREATE, body)
 
-    def remove(self, one: Assignment) -> None:
+    def remove(self, one: InterfaceAddress) -> None:
         with ExitStack() as stack:
             with suppress(OSError):  # The address must go even if /proc/sys is read-only.
                 stack.enter_context(_promoting_secondaries(one.interface))
             _request(_RTM_DELADDR, _NLM_F_ACK, _describe(one))
 
-    def demote(self, one: Assignment) -> None:
+    def demote(self, one: InterfaceAddress) -> None:
         """Make a primary IPv4 address the last of its subnet. Its connections survive."""
         with _promoting_secondaries(one.interface):
             _request(_RTM_DELADDR, _NLM_F_ACK, _describe(one))
@@ -65,10 +65,10 @@ class Network:
     def has_carrier(self, interface: str) -> bool:
         return has_link(INTERFACES / interface)
 
-    def claimant(self, one: Assignment) -> str | None:
+    def claimant(self, one: InterfaceAddress) -> str | None:
         return address_probe.claimant(socket.if_indextoname(one.interface), one.address.ip.packed)
 
-    def announce(self, one: Assignment) -> None:
+    def announce(self, one: InterfaceAddress) -> None:
         """Tell the neighbours that the address is on this host, if the interface is an Ethernet."""
         name, ip = socket.if_indextoname(one.interface), one.address.ip.packed
         with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as link:
@@ -141,7 +141,7 @@ def neighbour_advertisement(mac: bytes, ip: bytes) -> bytes:
     return struct.pack("!B3xB3x16sBB6s", 136, 0x20, ip, 2, 1, mac)
 
 
-def _describe(one: Assignment) -> bytes:
+def _describe(one: InterfaceAddress) -> bytes:
     address, ip = one.address, one.address.ip.packed
     family, flags = (socket.AF_INET, 0) if address.version == 4 else (socket.AF_INET6, _IFA_F_NODAD)
     head = _IFADDRMSG.pack(family, address.network.prefixlen, flags, 0, one.interface)

@@ -36,7 +36,7 @@ finally:
 """
 
 
-class _Call(NamedTuple):
+class _Probe(NamedTuple):
     point: str
     answer: asyncio.Future[int | None]
 
@@ -82,7 +82,7 @@ class _Child:
         )
         self._requests = cast("IO[bytes]", self.process.stdin)
         self._answers = cast("IO[bytes]", self.process.stdout)
-        self._calls: dict[int, _Call] = {}
+        self._calls: dict[int, _Probe] = {}
         self._serials = count()
         self._partial_line = b""
         self._loop = asyncio.get_running_loop()
@@ -93,7 +93,7 @@ class _Child:
 
     def ask(self, call: str, point: str) -> asyncio.Future[int | None]:
         serial, answer = next(self._serials), self._loop.create_future()
-        self._calls[serial] = _Call(point, answer)
+        self._calls[serial] = _Probe(point, answer)
         try:
             os.write(self._requests.fileno(), os.fsencode(f"{serial} {call} {point}\n"))
         except OSError:  # The child has ended, or has long ceased to read.

@@ -11,7 +11,7 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.failover.host import mount_search
 from mdcluster.failover.model.records import MAPPER, Transient
 from mdcluster.failover.model.restarts import is_within
-from mdcluster.failover.model.stacks import Outsider, Stack
+from mdcluster.failover.model.stacks import Outsider, StorageStack
 from mdcluster.host.blockdev import partitions_and_holders, read_attribute
 from mdcluster.host.mounts import Mount, mounts_of
 
@@ -129,7 +129,9 @@ class Devices:
             yield f"{path} also uses {self.path(other)}; {cure}"
 
 
-def find_stack(root: Path, arrays: Mapping[str, str], ignored: Transient | None = None) -> Stack:
+def find_stack(
+    root: Path, arrays: Mapping[str, str], ignored: Transient | None = None
+) -> StorageStack:
     """Return the LUKS devices, volume groups and mounts on the arrays, and the reasons why any of
     them could not move to another host.
 
@@ -167,7 +169,7 @@ def find_stack(root: Path, arrays: Mapping[str, str], ignored: Transient | None 
 
 def _mounts(
     devices: Devices, names: Mapping[str, str], wanted: Sequence[Mount], table: Sequence[Mount]
-) -> Stack:
+) -> StorageStack:
     mapped, direct, parts = list[FileSystem](), list[FileSystem](), list[ArrayPart]()
     binds, problems, notes = list[Bind](), list[str](), list[str]()
     for device in (*names, *devices.above()):
@@ -186,7 +188,7 @@ def _mounts(
                 parts.append(ArrayPart(ArrayId(names[array]), number, point, options))
             else:
                 direct.append(FileSystem(names[array], point, options))
-    return Stack(
+    return StorageStack(
         mapped=tuple(sorted(mapped, key=lambda one: one.mount_point)),
         direct=tuple(direct),
         problems=tuple(problems),
@@ -196,7 +198,9 @@ def _mounts(
     )
 
 
-def _with_inner_mounts(found: Stack, devices: Devices, table: Sequence[Mount]) -> Stack:
+def _with_inner_mounts(
+    found: StorageStack, devices: Devices, table: Sequence[Mount]
+) -> StorageStack:
     """Add the mounts of other devices that lie inside the failover's file systems."""
     ours = {x for one in (*devices.arrays, *devices.above()) for x in devices.mounts(one, table)}
     points = {str(one.point) for one in ours}

@@ -8,7 +8,7 @@ from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.core.rules.forecast.facts import Difference, Remedy
 from mdcluster.failover.model import layout
 from mdcluster.failover.model.mount_options import flags
-from mdcluster.failover.model.stacks import Stack
+from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.host.devnames import kernel_names
 
 
@@ -30,7 +30,7 @@ def unrecorded(services: Services, there: Services, names: layout.ArrayNames) ->
 
 
 def difference(
-    services: Services, found: Stack, names: Mapping[ArrayId, str], taken: set[ArrayId]
+    services: Services, found: StorageStack, names: Mapping[ArrayId, str], taken: set[ArrayId]
 ) -> Difference | None:
     """Return the most serious difference between the recorded `services` and the LVM, LUKS and
     mounts that were `found` on the owner, or None.

@@ -21,7 +21,7 @@ class Draft(NamedTuple):
     force: bool
 
 
-class Prepared(NamedTuple):
+class PreparedGuests(NamedTuple):
     definitions: str
     problems: tuple[tuple[str, ...], ...]  # for each of the draft's candidates
 

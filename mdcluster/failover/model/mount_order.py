@@ -1,16 +1,16 @@
 """The order in which a failover's file systems and bind mounts are mounted."""
 
-from mdcluster.failover.model.records import Spec, Volume
+from mdcluster.failover.model.records import Spec, VolumeSpec
 from mdcluster.failover.model.restarts import is_within
 
 
-def in_order(spec: Spec) -> list[Volume]:
+def in_order(spec: Spec) -> list[VolumeSpec]:
     """Return the failover's mounts in the order of mounting, each after the mounts that it needs.
 
     As far as that order allows, file systems come before bind mounts.
     """
     waiting = sorted(spec.mounts, key=lambda one: (one.is_bind, one.mount_point.count("/")))
-    ordered = list[Volume]()
+    ordered = list[VolumeSpec]()
     while waiting:
         free = (x for x in waiting if not any(_needs(spec, x, y) for y in waiting if y is not x))
         ordered.append(next(free, waiting[0]))
@@ -18,7 +18,7 @@ def in_order(spec: Spec) -> list[Volume]:
     return ordered
 
 
-def _needs(spec: Spec, volume: Volume, other: Volume) -> bool:
+def _needs(spec: Spec, volume: VolumeSpec, other: VolumeSpec) -> bool:
     point = volume.mount_point
     if is_within(point, other.mount_point):
         return True
@@ -28,7 +28,7 @@ def _needs(spec: Spec, volume: Volume, other: Volume) -> bool:
     return copy_of(spec, point, other) is not None
 
 
-def copy_of(spec: Spec, point: str, bind: Volume) -> str | None:
+def copy_of(spec: Spec, point: str, bind: VolumeSpec) -> str | None:
     """Return the path at which the bind mount `bind` shows the mount point `point` again.
 
     Return None unless `point` lies inside the source of `bind`, and that path is also one of the

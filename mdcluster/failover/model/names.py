@@ -9,7 +9,7 @@ from typing import Final
 
 from mdcluster.core.model.failover import LayerKind
 from mdcluster.failover.model.guests import is_guest_name
-from mdcluster.failover.model.records import MAPPER, HostSetup, Spec, Volume
+from mdcluster.failover.model.records import MAPPER, HostSetup, Spec, VolumeSpec
 from mdcluster.failover.model.values import TRIGGER_SUFFIXES, are_plain_options
 
 AGENT_UNIT: Final = "mdcluster-failover.service"
@@ -49,7 +49,7 @@ def template_of(unit: str) -> str:
     return re.sub(r"@.*\.", "@.", unit)
 
 
-def options_of(volume: Volume) -> str:
+def options_of(volume: VolumeSpec) -> str:
     """Return the options for mount(8)."""
     return ",".join(filter(None, ("bind" if volume.is_bind else "", volume.mount_options)))
 
@@ -110,7 +110,7 @@ def _layer_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
         yield "systemd does not run this daemon, so it cannot open LUKS; use mdclusterd.service"
 
 
-def _volume_problems(volume: Volume) -> Iterator[str]:
+def _volume_problems(volume: VolumeSpec) -> Iterator[str]:
     array, point, options = volume
     if not (array.startswith("/") or re.fullmatch(r"\w[\w.:+-]{0,63}(/\d{1,3})?", array, re.ASCII)):
         yield f"{array!r} is not the name of an array; see mdcadm --detail --scan"

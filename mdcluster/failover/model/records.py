@@ -39,7 +39,7 @@ class Hazard:
 Problem = Blocker | Hazard
 
 
-class Volume(NamedTuple):
+class VolumeSpec(NamedTuple):
     # An array's name, ARRAY/N for its partition N (or for the whole array again if N is 0),
     # a layer's device in `MAPPER`, or the source of a bind mount.
     array: str
@@ -63,7 +63,7 @@ class Spec(NamedTuple):
     """A failover's `Services` as the agent needs them: arrays are given by name instead of by ID,
     and unit names have their suffix."""
 
-    volumes: tuple[Volume, ...] = ()
+    volumes: tuple[VolumeSpec, ...] = ()
     address: str = ""
     interface: str = ""
     units: tuple[str, ...] = ()
@@ -84,7 +84,7 @@ class Spec(NamedTuple):
         return (self.address, *self.more_addresses) if self.address else ()
 
     @property
-    def mounts(self) -> tuple[Volume, ...]:
+    def mounts(self) -> tuple[VolumeSpec, ...]:
         return tuple(volume for volume in self.volumes if volume.mount_point)
 
     @property
@@ -97,7 +97,7 @@ class Spec(NamedTuple):
         mounted = {one.array.partition("/")[0] for one in self.mounts}
         return tuple(array for array in self.arrays if self.layers or array in mounted)
 
-    def file_system_of(self, path: str) -> Volume | None:
+    def file_system_of(self, path: str) -> VolumeSpec | None:
         """Return the failover's innermost mount that contains `path`. Bind mounts do not count."""
         above = (x for x in self.mounts if not x.is_bind and is_within(path, x.mount_point))
         return max(above, key=lambda one: len(one.mount_point), default=None)
@@ -105,10 +105,10 @@ class Spec(NamedTuple):
     def holder(self, source: str) -> str:
         """Return the array, partition or /dev/mapper device that stores the data of `source`.
 
-        Both are written as in `Volume.array`. For the source path of a bind mount, the result is
-        the device of the file system around the path. Any other source is returned unchanged.
+        Both are written as in `VolumeSpec.array`. For the source path of a bind mount, the result
+        is the device of the file system around the path. Any other source is returned unchanged.
         """
-        found = self.file_system_of(source) if Volume(source).is_bind else None
+        found = self.file_system_of(source) if VolumeSpec(source).is_bind else None
         return found.array if found else source
 
 

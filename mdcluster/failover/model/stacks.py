@@ -35,7 +35,7 @@ class Outsider(NamedTuple):
     mount_point: str = ""  # where it is mounted inside the failover's mounts; '' if a layer uses it
 
 
-class Stack(NamedTuple):
+class StorageStack(NamedTuple):
     """The layers (LUKS devices and volume groups) and mounts on a failover's arrays on one node.
     Arrays are given by their names."""
 
@@ -62,7 +62,7 @@ class Stack(NamedTuple):
         parts = tuple(replace(x, array=ids[x.array]) for x in self.array_parts if x.array in ids)
         return Services(volumes, "", "", (), self.layers, self.mapped, parts, self.binds)
 
-    def without_plain_mounts(self) -> "Stack":
+    def without_plain_mounts(self) -> "StorageStack":
         """Return the stack without the mounts that lie directly on an array or its partitions,
         which release 0.8 recorded only for `--mount=auto`.
 
@@ -73,7 +73,7 @@ class Stack(NamedTuple):
 
 
 def with_stack(
-    new: Services, old: Services, args: FailoverArgs, found: Stack, names: ArrayNames
+    new: Services, old: Services, args: FailoverArgs, found: StorageStack, names: ArrayNames
 ) -> Services:
     """Return `new` completed with the failover's LVM and LUKS layers and its other mounts.
 
@@ -104,7 +104,7 @@ def with_stack(
     return _checked(_without_dropped(merged, old, args))
 
 
-def _require_movable(found: Stack) -> None:
+def _require_movable(found: StorageStack) -> None:
     if problems := (*found.inactive, *found.problems):
         raise RequestError(Refusal(Code.CONFLICT, "; ".join(problems)))
     if not (found.layers or found.direct or found.array_parts):

@@ -7,8 +7,8 @@ from ipaddress import ip_interface
 from typing import Final
 
 from mdcluster.failover.host.host import Host
-from mdcluster.failover.host.network import Assignment, Network
-from mdcluster.failover.parts.part import Part, PartError
+from mdcluster.failover.host.network import InterfaceAddress, Network
+from mdcluster.failover.parts.part import PartError, ServicePart
 
 GAP_MAX_MS: Final = 10_000
 """How long the floating address may be impossible to add before the part fails. The interface or
@@ -23,19 +23,19 @@ class FloatingAddress:
         self._network, self._interface = network, interface
         self._address = ip_interface(address)
 
-    def present(self) -> list[Assignment]:
+    def present(self) -> list[InterfaceAddress]:
         return [one for one in self._network.assignments() if one.address.ip == self._address.ip]
 
-    def wanted(self) -> Assignment:
+    def wanted(self) -> InterfaceAddress:
         if self._interface:
             if number := self._network.interfaces().get(self._interface):
-                return Assignment(number, self._address)
+                return InterfaceAddress(number, self._address)
             raise PartError(f"there is no interface {self._interface}; correct --interface")
         near = [x for x in self._network.assignments() if self._address.ip in x.address.network]
         if not near:
             raise PartError(f"no interface is in the network of {self._address}; add --interface")
         best = max(near, key=lambda one: one.address.network.prefixlen)
-        return Assignment(best.interface, self._address)
+        return InterfaceAddress(best.interface, self._address)
 
     def link_problem(self) -> str | None:
         """Return why no client could reach the address on this host, or None."""
@@ -53,7 +53,7 @@ class FloatingAddress:
         return None if self.link_problem() else self._network.claimant(self.wanted())
 
 
-class HeldAddress(FloatingAddress, Part):
+class HeldAddress(FloatingAddress, ServicePart):
     def __init__(self, host: Host, address: str, interface: str) -> None:
         super().__init__(host.network, address, interface)
         self._host = host

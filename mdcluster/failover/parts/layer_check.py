@@ -7,7 +7,7 @@ from typing import Final
 from mdcluster.core.model.failover import Layer, LayerKind
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.host import Host, array_device
-from mdcluster.failover.host.lvm_settings import Admission, Run, visible_devices, volume_list
+from mdcluster.failover.host.lvm_settings import LvmAdmission, Run, visible_devices, volume_list
 from mdcluster.failover.model.names import luks_unit_name
 from mdcluster.failover.model.records import MAPPER, Blocker, Hazard, HostSetup, Problem, Spec
 from mdcluster.failover.parts.layers import GroupReport, VolumeGroup, devices_of, name_clashes
@@ -72,7 +72,7 @@ async def layer_obstacles(run: Run, root: Path, spec: Spec) -> list[str]:
         found += [
             f"LVM would skip volumes of the {layer}; {allowed.cure(layer.name)}"
             for layer in groups
-            if allowed.admission(layer.name, _mounted_volumes(spec)) is Admission.SKIPPED
+            if allowed.admission(layer.name, _mounted_volumes(spec)) is LvmAdmission.SKIPPED
         ]
     return found
 
@@ -88,7 +88,7 @@ async def layer_advice(run: Run, root: Path, spec: Spec) -> list[str]:
     allowed, visible = await volume_list(run), await visible_devices(run, root)
     found = []
     for layer in groups:
-        if allowed.admission(layer.name, _mounted_volumes(spec)) is Admission.DEPENDS_ON_TAGS:
+        if allowed.admission(layer.name, _mounted_volumes(spec)) is LvmAdmission.DEPENDS_ON_TAGS:
             cause = f"LVM activates the {layer} only if it has a matching tag"
             found.append(f"{cause}, which a failover does not set; {allowed.cure(layer.name)}")
         for device, alias in _physical_volumes(root, spec, layer):

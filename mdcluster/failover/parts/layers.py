@@ -15,11 +15,11 @@ from mdcluster.failover.host.causes import why_unit_failed
 from mdcluster.failover.host.cgroups import Cgroups
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
-from mdcluster.failover.host.lvm_settings import Admission, volume_list
+from mdcluster.failover.host.lvm_settings import LvmAdmission, volume_list
 from mdcluster.failover.host.stack import Devices
 from mdcluster.failover.model.names import luks_unit_name, luks_units
 from mdcluster.failover.model.records import MAPPER, HostSetup, Spec
-from mdcluster.failover.parts.part import Part, PartError
+from mdcluster.failover.parts.part import PartError, ServicePart
 
 
 def devices_of(host: Host, setup: HostSetup, spec: Spec) -> Devices:
@@ -103,7 +103,7 @@ class VolumeGroup:
         if Layer(LayerKind.LVM, self._name) in self._devices.open_layers():
             return
         allowed = await volume_list(self._commands.run)
-        if allowed.admission(self._name) is not Admission.ADMITTED:
+        if allowed.admission(self._name) is not LvmAdmission.ADMITTED:
             cause = f"LVM's activation filter has skipped the volume group {self._name}"
             raise PartError(f"{cause}; {allowed.cure(self._name)}")
 
@@ -127,7 +127,7 @@ class VolumeGroup:
         return done.output
 
 
-class Layers(Part):
+class Layers(ServicePart):
     def __init__(self, host: Host, commands: Commands, setup: HostSetup, spec: Spec) -> None:
         self._commands, self._spec = commands, spec
         self._devices = devices_of(host, setup, spec)

@@ -6,13 +6,13 @@ from typing import Final
 
 from mdcluster.failover.host.causes import why_unit_failed
 from mdcluster.failover.host.cgroups import Cgroups
-from mdcluster.failover.host.commands import Commands, Outcome
+from mdcluster.failover.host.commands import CommandOutcome, Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.mount_options import OPPOSITES, flags, own_options
 from mdcluster.failover.model.names import mount_unit_name, options_of
-from mdcluster.failover.model.records import Progress, Volume
+from mdcluster.failover.model.records import Progress, VolumeSpec
 from mdcluster.failover.parts.file_system_watch import FileSystemWatch
-from mdcluster.failover.parts.part import Part, PartError
+from mdcluster.failover.parts.part import PartError, ServicePart
 from mdcluster.failover.parts.units import stop_units
 from mdcluster.failover.parts.users import unmount_in_other_namespaces
 from mdcluster.host.blockdev import read_attribute
@@ -24,8 +24,10 @@ errors were left uncorrected."""
 _READ_ONLY_KINDS: Final = frozenset(("cramfs", "erofs", "iso9660", "romfs", "squashfs", "udf"))
 
 
-class MountPart(Part):
-    def __init__(self, host: Host, commands: Commands, progress: Progress, volume: Volume) -> None:
+class MountPart(ServicePart):
+    def __init__(
+        self, host: Host, commands: Commands, progress: Progress, volume: VolumeSpec
+    ) -> None:
         self._host, self._commands, self._volume = host, commands, volume
         self._spec, self._setup = progress.job.spec, progress.setup
         sources = [one.array for one in self._spec.volumes]
@@ -77,7 +79,7 @@ class MountPart(Part):
             raise PartError(f"cannot mount {self._point}: {await self._cause(done)}")
         self._watch.postpone()  # The mount has just shown that the file system works.
 
-    async def _cause(self, done: Outcome) -> str:
+    async def _cause(self, done: CommandOutcome) -> str:
         unit = mount_unit_name(self._point)
         cause = await why_unit_failed(self._commands, unit) if self._setup.has_systemd else None
         return cause or done.logged_summary("mount")
@@ -168,7 +170,7 @@ class MountPart(Part):
         if not self._host.mount_points(self._device)[0]:
             await unmount_in_other_namespaces(self._host, self._commands, self._device)
 
-    async def _mount(self) -> Outcome:
+    async def _mount(self) -> CommandOutcome:
         if self._setup.has_systemd:
             unit = mount_unit_name(self._point)
             return await self._commands.run("systemctl", "start", "--", unit)

@@ -10,7 +10,7 @@ class PartError(MdclusterError):
     """A part of a failover, such as a mount or an address, has failed, or did not start or stop."""
 
 
-class Part:
+class ServicePart:
     """One piece of a running failover, such as a mount, an address or the units.
 
     `pause`, `resume` and `kill` must return at once, even if the storage or systemd hangs.

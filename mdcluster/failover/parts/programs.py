@@ -5,7 +5,7 @@ import asyncio
 from mdcluster.failover.host.commands import Commands, ExecError
 from mdcluster.failover.host.interpreters import missing_interpreter
 from mdcluster.failover.model.records import Progress, Spec
-from mdcluster.failover.parts.part import Part, PartError
+from mdcluster.failover.parts.part import PartError, ServicePart
 
 
 class NotBegunError(PartError):
@@ -28,7 +28,7 @@ def described(spec: Spec) -> dict[str, str]:
     }
 
 
-class Programs(Part):
+class Programs(ServicePart):
     def __init__(self, commands: Commands, progress: Progress) -> None:
         self._commands, self._progress = commands, progress
 

@@ -10,7 +10,7 @@ from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.names import is_trigger
 from mdcluster.failover.model.records import Progress
-from mdcluster.failover.parts.part import Part, PartError
+from mdcluster.failover.parts.part import PartError, ServicePart
 from mdcluster.failover.parts.unit_watch import IdleTimer, RestartWatch
 from mdcluster.host.blockdev import read_attribute
 
@@ -19,7 +19,7 @@ _WORKING_CPU_SHARE: Final = 0.1
 """A starting unit that uses less than this share of a CPU counts as waiting, not as working."""
 
 
-class Units(Part):
+class Units(ServicePart):
     """The part that runs some or all of a failover's units, and the services that those trigger."""
 
     def __init__(

@@ -21,7 +21,7 @@ from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.names import AGENT_UNIT, mount_unit_name, template_of
 from mdcluster.failover.model.records import Progress
-from mdcluster.failover.parts.part import Part, PartError
+from mdcluster.failover.parts.part import PartError, ServicePart
 from mdcluster.host import access as guard
 from mdcluster.host.processes import Process, ProcessRole, entries, processes, stat_fields
 from mdcluster.md.kernel.users import Stack
@@ -34,7 +34,7 @@ _ENGINE_COMMAND: Final = re.compile(r"\b(docker|podman|virsh|machinectl|lxc)\b")
 _GUEST_CGROUP: Final = re.compile(r"machine\.slice|docker(-\w+\.scope)?|lxc\.payload\..*")
 
 
-class OtherUsers(Part):
+class OtherUsers(ServicePart):
     """The part that, in a failover's stop, ends whatever still uses the arrays after the services.
 
     It ends such processes, and removes stray mounts and loop devices, before the failover's own

@@ -28,7 +28,7 @@ from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests.bundles import stamp_epoch
 from mdcluster.failover.guests.checks import storage_problems
-from mdcluster.failover.guests.copies import Copies, Holding, Offer
+from mdcluster.failover.guests.copies import BundleCopies, Holding, Offer
 from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.processes import find_qemu
@@ -76,7 +76,7 @@ class _Start:
 
 @dataclass(slots=True)
 class _Replica:
-    copies: Copies
+    copies: BundleCopies
     fetched_ms: int  # when the bundles were last known to be current
     start: _Start | None = None
     packed: tuple[str, ...] = ()  # the guests in the latest set, if it was packed as the owner
@@ -165,7 +165,7 @@ class Exchange:
         known, state_dir = self._replicas.get(failover), self._settings().paths.state_dir
         if known is None:
             may_be_arriving = partial(self._may_be_arriving, failover)
-            copies = Copies(state_dir, failover, self.files, self._workers, may_be_arriving)
+            copies = BundleCopies(state_dir, failover, self.files, self._workers, may_be_arriving)
             known = self._replicas[failover] = _Replica(copies, boottime_ms())
             self.start_if_needed()
         return known
@@ -183,7 +183,7 @@ class Exchange:
             if run.job.group == failover
         )
 
-    def copies(self, failover: str) -> Copies:
+    def copies(self, failover: str) -> BundleCopies:
         return self._replica(failover).copies
 
     def basis(self, failover: Failover) -> str:

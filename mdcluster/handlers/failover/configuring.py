@@ -18,7 +18,7 @@ from mdcluster.errors import RequestError
 from mdcluster.failover.model import layout
 from mdcluster.failover.model.differences import unrecorded
 from mdcluster.failover.model.mount_warnings import mount_warnings
-from mdcluster.failover.model.stacks import AUTO, Stack
+from mdcluster.failover.model.stacks import AUTO, StorageStack
 from mdcluster.handlers.failover import candidates, guests, live_changes, stacks
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests import failover as requests
@@ -90,7 +90,7 @@ class Configurator:
         )
 
     async def _problems(
-        self, args: FailoverArgs, config: FailoverConfig, stack: Stack
+        self, args: FailoverArgs, config: FailoverConfig, stack: StorageStack
     ) -> list[str]:
         """Check the arrays and the candidates, and raise `RequestError` if they have problems.
 
@@ -123,7 +123,7 @@ def _changing_failover(view: NodeView, config: FailoverConfig) -> Failover | Non
     )
 
 
-def _left_behind(services: Services, found: Stack, view: NodeView) -> Iterator[str]:
+def _left_behind(services: Services, found: StorageStack, view: NodeView) -> Iterator[str]:
     """Yield the problems and notes of `found`, and a warning for each of its mounts, mount flags
     and LVM or LUKS layers that `services` lacks, and that would therefore not move to another node.
 

@@ -27,8 +27,8 @@ from mdcluster.failover.guests.domain import Domain, GuestError
 from mdcluster.failover.guests.obstacles import PROGRAM_OBSTACLE
 from mdcluster.failover.guests.processes import find_qemu
 from mdcluster.failover.guests.virsh import QUERY_S, QUERY_TIMEOUT_MS, Virsh
-from mdcluster.failover.host.commands import PATH, Outcome
-from mdcluster.failover.model.guests import Draft, Prepared, is_guest_name
+from mdcluster.failover.host.commands import PATH, CommandOutcome
+from mdcluster.failover.model.guests import Draft, PreparedGuests, is_guest_name
 from mdcluster.failover.model.records import Blocker, Problem, Spec
 from mdcluster.handlers.failover.bundle_exchange import CALL_S, Exchange
 from mdcluster.host.programs import normal_priority_prefix, run_program
@@ -166,13 +166,13 @@ class Inspector:
                 domains += await self._domains(failover.key, failover.definitions, guests)
         return {one.name: one.memory_kib for one in domains if one.name not in off}
 
-    async def _run(self, key: str, *argv: str) -> Outcome:
+    async def _run(self, key: str, *argv: str) -> CommandOutcome:
         def call() -> CompletedProcess[str]:
             command = [*normal_priority_prefix(argv[0], PATH), *argv]
             return run_program(command, QUERY_S, env={"PATH": PATH})
 
         done = await self._workers.run(f"virsh for {key}", _VIRSH_DEADLINE_MS, call)
-        return Outcome(done.returncode, done.stderr if done.returncode else done.stdout)
+        return CommandOutcome(done.returncode, done.stderr if done.returncode else done.stdout)
 
     # --- a command -----------------------------------------------------------------------------
 
@@ -194,7 +194,7 @@ class Inspector:
         )
         return await copies.in_thread(partial(memory.shortfall, copies.files, wanted))
 
-    async def _on_prepare(self, caller: NodeId, draft: Draft) -> Prepared:
+    async def _on_prepare(self, caller: NodeId, draft: Draft) -> PreparedGuests:
         """Have each candidate check the guests in the settings that `--failover` is about to
         propose.
 
@@ -209,7 +209,7 @@ class Inspector:
             draft = draft._replace(definitions=digest)
         with self._published(draft) as token:
             answers = await asyncio.gather(*(self._ask(node, token) for node in draft.candidates))
-        return Prepared(draft.definitions, tuple(answers))
+        return PreparedGuests(draft.definitions, tuple(answers))
 
     async def _ask(self, node: NodeId, token: str) -> tuple[str, ...]:
         try:

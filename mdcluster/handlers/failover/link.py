@@ -36,7 +36,7 @@ from mdcluster.failover.model.records import (
     Progress,
     Spec,
     Transient,
-    Volume,
+    VolumeSpec,
     json_line,
 )
 from mdcluster.fence.service_locks import lock_path
@@ -519,7 +519,7 @@ class AgentLink:
 def _spec(services: model.Services, names: Iterable[str]) -> Spec:
     named = dict(zip(services.arrays, names, strict=True))
     listed = dict.fromkeys((*services.volumes, *services.mounts))
-    volumes = tuple(Volume(source_of(x, named), x.mount_point, x.mount_options) for x in listed)
+    volumes = tuple(VolumeSpec(source_of(x, named), x.mount_point, x.mount_options) for x in listed)
     units = tuple(map(full_unit_name, services.units))
     return Spec(
         volumes,

@@ -8,7 +8,7 @@ from mdcluster.core.model.changes import StartArray
 from mdcluster.core.model.failover import Failover, Services
 from mdcluster.core.rules.failover.lifecycle import join_epoch_of
 from mdcluster.failover.model import layout, restarts
-from mdcluster.failover.model.stacks import Stack
+from mdcluster.failover.model.stacks import StorageStack
 
 
 def activations(
@@ -23,7 +23,7 @@ def activations(
 
 
 def interruptions(
-    old: Services, new: Services, found: Stack, names: layout.ArrayNames
+    old: Services, new: Services, found: StorageStack, names: layout.ArrayNames
 ) -> Iterator[str]:
     """Yield sentences that say what the change would stop, restart, unmount or remove."""
     before, after = layout.table_of(old, names), layout.table_of(new, names)

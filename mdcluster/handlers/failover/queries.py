@@ -11,13 +11,13 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.forecast.facts import Difference
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.host import nfs
-from mdcluster.failover.host.commands import PATH, Outcome
+from mdcluster.failover.host.commands import PATH, CommandOutcome
 from mdcluster.failover.host.host import array_device
 from mdcluster.failover.host.interpreters import interpreter_problems
 from mdcluster.failover.host.stack import find_stack
 from mdcluster.failover.model.mount_warnings import NESTING_RISK, are_nested
 from mdcluster.failover.model.records import MAPPER, HostSetup, Spec, Transient
-from mdcluster.failover.model.stacks import Stack
+from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.failover.model.values import NFS_UNIT
 from mdcluster.failover.parts.layer_check import layer_advice, layer_obstacles
 from mdcluster.host.programs import run_program
@@ -43,8 +43,8 @@ class HostQueries:
         self._setup, self._candidacies, self._transient = setup, candidacies, transient
         self._unanswered = set[str]()  # the failovers that the agent could not examine last time
 
-    async def on_stack(self, _: NodeId, names: Sequence[str]) -> Stack:
-        found = Stack()
+    async def on_stack(self, _: NodeId, names: Sequence[str]) -> StorageStack:
+        found = StorageStack()
         if names and not self._setup().is_embedded:
             ignored = await self._transient(names[0])
             found = await self._stack(names, names[0], ignored)
@@ -56,7 +56,7 @@ class HostQueries:
         return found._replace(has_programs=bool(self._setup().start_program))
 
     async def difference(
-        self, spec: Spec, compare: Callable[[Stack], Difference | None]
+        self, spec: Spec, compare: Callable[[StorageStack], Difference | None]
     ) -> Difference | None:
         """Return how a running failover's mounts, LUKS and LVM differ from its configuration, or
         None.
@@ -79,7 +79,9 @@ class HostQueries:
             return found if had_no_answer else None
         return compare(await self._stack(spec.managed, spec.name, ignored))
 
-    async def _stack(self, arrays: Sequence[str], failover: str, ignored: Transient) -> Stack:
+    async def _stack(
+        self, arrays: Sequence[str], failover: str, ignored: Transient
+    ) -> StorageStack:
         """Return the LUKS devices, volume groups and mounts on `arrays`, except the `ignored` ones.
 
         The mounts of other failovers are left out too, since they may lie inside those of
@@ -137,9 +139,9 @@ def _nested_mounts(specs: Sequence[Spec]) -> Iterator[str]:
             )
 
 
-async def _run(*command: str) -> Outcome:
+async def _run(*command: str) -> CommandOutcome:
     done = await asyncio.to_thread(run_program, command, _LVM_TIMEOUT_S, env={"PATH": PATH})
-    return Outcome(done.returncode, done.stdout)
+    return CommandOutcome(done.returncode, done.stdout)
 
 
 def _unit_property(unit: str, names: str) -> str:

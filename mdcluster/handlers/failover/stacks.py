@@ -10,7 +10,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.failover import Services
 from mdcluster.core.rules.geometry import mirror_sets
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.model.stacks import MOUNT_FIRST, Stack
+from mdcluster.failover.model.stacks import MOUNT_FIRST, StorageStack
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.runtime.calls import FAILOVER_STACK
@@ -24,7 +24,7 @@ _ISO_ID_AT: Final = 32769
 _HEAD_BYTES: Final = 36 << 10
 
 
-class Content(StrEnum):
+class ArrayContent(StrEnum):
     """The kinds of content that keep an array from being mounted as a whole."""
 
     LUKS = "LUKS"
@@ -32,7 +32,7 @@ class Content(StrEnum):
     PARTITIONS = "partitions"
 
 
-async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
+async def find(node: NodeAccess, states: Sequence[ArrayState]) -> StorageStack:
     """Return the LVM and LUKS layers and the mounts on the arrays, as reported by the first node
     that has one of them active. An array that runs only for a sync does not count as active.
 
@@ -41,12 +41,12 @@ async def find(node: NodeAccess, states: Sequence[ArrayState]) -> Stack:
     """
     owners = [one.node for state in states if not state.sync_only for one in state.running]
     if not owners:
-        return Stack()
+        return StorageStack()
     arrays, calls = [state.name for state in states], node.runtime.remote_calls
     try:
         found = await calls.call(owners[0], FAILOVER_STACK, arrays, _TIMEOUT_S)
     except MdclusterError as error:
-        found = Stack(problems=(str(error),))
+        found = StorageStack(problems=(str(error),))
     name = node_names(node.view_without_waits()).get(owners[0], owners[0])
     problems, inactive, notes = (
         tuple(f"{name}: {text}" for text in texts)
@@ -73,21 +73,21 @@ async def unmanaged_layers(node: NodeAccess, services: Services) -> AsyncIterato
         state = node.array(volume.array)
         if volume.mount_point or any(one.array == volume.array for one in services.array_parts):
             continue
-        if (kind := await _lowest_layer(node, state)) in (Content.LUKS, Content.LVM):
+        if (kind := await _lowest_layer(node, state)) in (ArrayContent.LUKS, ArrayContent.LVM):
             yield f"{state.name} holds {kind}, which the failover opens only with --mount=auto"
 
 
-async def _lowest_layer(node: NodeAccess, state: ArrayState) -> Content | None:
+async def _lowest_layer(node: NodeAccess, state: ArrayState) -> ArrayContent | None:
     # With the embedded driver, the start program decides how to mount an array.
     return layer_name(await _first_sectors(node, state)) if node.driver.outlives_daemon else None
 
 
-def layer_name(head: bytes) -> Content | None:
+def layer_name(head: bytes) -> ArrayContent | None:
     if head.startswith(b"LUKS\xba\xbe"):
-        return Content.LUKS
+        return ArrayContent.LUKS
     if any(head.startswith(b"LABELONE", at * _SECTOR_BYTES) for at in range(_LABEL_SECTORS)):
-        return Content.LVM
-    return Content.PARTITIONS if _has_partitions(head) else None
+        return ArrayContent.LVM
+    return ArrayContent.PARTITIONS if _has_partitions(head) else None
 
 
 def _has_partitions(head: bytes) -> bool:

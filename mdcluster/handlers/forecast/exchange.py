@@ -51,7 +51,7 @@ class FactSource(Protocol):
         """
 
 
-class _Copy(NamedTuple):
+class _FetchedFacts(NamedTuple):
     facts: NodeFacts | None
     incarnation: Incarnation | None
     fetched_ms: int
@@ -60,7 +60,7 @@ class _Copy(NamedTuple):
 class FactExchange:
     def __init__(self, runtime: Runtime, view: Callable[[], NodeView], source: FactSource) -> None:
         self._runtime, self._view, self.source = runtime, view, source
-        self._copies: dict[NodeId, _Copy] = {}
+        self._copies: dict[NodeId, _FetchedFacts] = {}
         self._announced: NodeFacts | None = None
         self._checks = Checks()
         self._short_ticks = 0
@@ -88,7 +88,7 @@ class FactExchange:
         copy = self._copy_of(node)
         return _if_fresh(copy.facts, boottime_ms() - copy.fetched_ms) if copy else None
 
-    def _copy_of(self, node: NodeId) -> _Copy | None:
+    def _copy_of(self, node: NodeId) -> _FetchedFacts | None:
         copy = self._copies.get(node)
         return copy if copy and copy.incarnation == self._runtime.incarnations.get(node) else None
 
@@ -173,7 +173,7 @@ class FactExchange:
         incarnation, calls = self._runtime.incarnations.get(node), self._runtime.remote_calls
         with suppress(MdclusterError):
             facts = await calls.call(node, FORECAST_FACTS, wait_s, wait_s + _CALL_TIMEOUT_S)
-            self._copies[node] = _Copy(facts, incarnation, boottime_ms())
+            self._copies[node] = _FetchedFacts(facts, incarnation, boottime_ms())
 
     async def _on_fetch(self, _caller: NodeId, wait_s: int) -> NodeFacts | None:
         if self._is_checking and wait_s > 0:

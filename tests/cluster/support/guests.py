@@ -1,7 +1,7 @@
 """A cluster with keys, in which every node has a mock of libvirt, and the array r is for guests."""
 
 from mdcluster.failover.guests.bundles import expanded
-from mdcluster.failover.guests.store import Store
+from mdcluster.failover.guests.store import BundleStore
 from tests.cluster.support.commands import assert_succeeded, create, mdcadm
 from tests.cluster.support.harness import Cluster
 from tests.support import mock_libvirt
@@ -32,7 +32,9 @@ def stored(cluster, node, guest):
     """Return the guest's definition and UEFI variables in each of the node's sets."""
     state_dir = cluster[node].state_dir
     sets = state_dir.glob("guests/*/" + "[0-9a-f]" * 16)
-    bundles = filter(None, (Store(state_dir, x.parent.name).bundle(x.name, guest) for x in sets))
+    bundles = filter(
+        None, (BundleStore(state_dir, x.parent.name).bundle(x.name, guest) for x in sets)
+    )
     contents = (one.contents for one in bundles)
     return [(one.xml, one.variables and expanded(one.variables).decode()) for one in contents]
 

@@ -13,7 +13,7 @@ from mdcluster.formatting import format_utc
 from mdcluster.handlers import member_failures
 from mdcluster.handlers.member_failures import (
     RECENT_S,
-    MemberFailures,
+    FailureHistory,
     recorded_failures,
     summarize,
 )
@@ -62,7 +62,7 @@ class Node:
 
     def __init__(self):
         self.now_s, self.peer_answer = 1, None
-        self.failures = MemberFailures(self, kit.view, ())
+        self.failures = FailureHistory(self, kit.view, ())
 
     def serve(self, _call, handler):
         self.answer = handler

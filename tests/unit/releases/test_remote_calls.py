@@ -17,10 +17,10 @@ from mdcluster.core.model.failover import Layer, LayerKind, Services, Unfitness,
 from mdcluster.core.rules.forecast.facts import NodeFacts
 from mdcluster.failover.guests.copies import Holding, Offer, OfferedBundle, OfferedSet
 from mdcluster.failover.model import questions, records
-from mdcluster.failover.model.guests import Draft, Prepared
+from mdcluster.failover.model.guests import Draft, PreparedGuests
 from mdcluster.failover.model.questions import Move, Question
 from mdcluster.failover.model.records import Mailbox, Spec, Transient, json_line
-from mdcluster.failover.model.stacks import Stack
+from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime import calls
 from mdcluster.runtime.calls import BundleRequest, OfferRequest
@@ -79,7 +79,13 @@ EXCHANGES = [
     (calls.FAILOVER_LAYER_CHECK, SERVICES, SERVICES_TEXT, [], "[]"),
     (calls.FAILOVER_PROGRAM_CHECK, None, "", [], "[]"),
     (calls.FAILOVER_NFS_CHECK, ["/a", "/b"], "/a\n/b", [], "[]"),
-    (calls.FAILOVER_STACK, ["r", "s"], "r\ns", Stack((Layer(LayerKind.LVM, "vg"),)), IN_OLD_CODE),
+    (
+        calls.FAILOVER_STACK,
+        ["r", "s"],
+        "r\ns",
+        StorageStack((Layer(LayerKind.LVM, "vg"),)),
+        IN_OLD_CODE,
+    ),
     (calls.FAILOVER_USERS, "r", "r", ["sh"], '["sh"]'),
     (calls.FAILOVER_MIGRATION_CHECK, Move("r", "b"), "r/b", None, '""'),
     (calls.GUESTS_OFFER, OfferRequest("r", "", Holding("d", "7")), "r//d.7", OFFER, IN_OLD_CODE),
@@ -91,22 +97,22 @@ EXCHANGES = [
         "x" * 70_000,
         f'"{"x" * 70_000}"',
     ),
-    (calls.GUESTS_PREPARE, DRAFT, IN_OLD_CODE, Prepared("d", (("x",), ())), IN_OLD_CODE),
+    (calls.GUESTS_PREPARE, DRAFT, IN_OLD_CODE, PreparedGuests("d", (("x",), ())), IN_OLD_CODE),
     (calls.GUESTS_DRAFT, "t", "t", DRAFT, IN_OLD_CODE),
     (calls.GUESTS_PACK, "t", "t", "d", '"d"'),
     (calls.GUESTS_CHECK, "t", "t", ["x"], '["x"]'),
     (calls.GUESTS_ARRIVAL_CHECK, "r", "r", "no memory", '"no memory"'),
 ]
-OLD_MODULES = {
-    "Checkup": "control.checkup",
-    "Diagnostics": "control.checkup",
-    "NodeCounters": "control.member_io",
-    "NodeMonitors": "control._monitors",
-    "NodeFacts": "core.rules._forecast.facts",
-    "Stack": "requests._failover.stacks",
-    "Offer": "daemon._guests.copies",
-    "Draft": "requests._failover.guests",
-    "Prepared": "requests._failover.guests",
+OLD_CLASSES = {
+    Checkup: "control.checkup Checkup",
+    Diagnostics: "control.checkup Diagnostics",
+    NodeCounters: "control.member_io NodeCounters",
+    NodeMonitors: "control._monitors NodeMonitors",
+    NodeFacts: "core.rules._forecast.facts NodeFacts",
+    StorageStack: "requests._failover.stacks Stack",
+    Offer: "daemon._guests.copies Offer",
+    Draft: "requests._failover.guests Draft",
+    PreparedGuests: "requests._failover.guests Prepared",
 }
 REWRITE = """
 import importlib, json, sys
@@ -117,7 +123,7 @@ for line in sys.stdin:
     print(json.dumps(to_json(from_json(kind, json.loads(text), name))))
 """
 
-SPEC = Spec((records.Volume("r"),))
+SPEC = Spec((records.VolumeSpec("r"),))
 SPEC_TEXT = (
     '{"volumes": [{"array": "r", "mount_point": "", "mount_options": ""}], "address": "", '
     '"interface": "", "units": [], "layers": [], "more_addresses": [], "guests": []}'
@@ -189,10 +195,10 @@ def test_arguments_and_results_are_sent_as_before(old_python):
         sent = asyncio.run(exchange(call, argument, result))
         for value, expected, actual in zip((argument, result), (text, reply), sent, strict=True):
             if expected is IN_OLD_CODE:
-                of_records.append((type(value).__name__, actual))
+                of_records.append((type(value), actual))
             else:
                 assert actual == expected, call.name
-    lines = "".join(f"{OLD_MODULES[name]} {name} {text}\n" for name, text in of_records)
+    lines = "".join(f"{OLD_CLASSES[kind]} {text}\n" for kind, text in of_records)
     rewritten = subprocess.check_output([*old_python, "-c", REWRITE], input=lines, text=True)
     assert rewritten.splitlines() == [text for _, text in of_records]
 

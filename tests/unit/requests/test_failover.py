@@ -23,7 +23,7 @@ from mdcluster.core.rules.failover.lifecycle import change_failover
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.failover.model.mount_warnings import mount_warnings
-from mdcluster.failover.model.stacks import Stack
+from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.handlers.failover.candidates import portions, warnings
 from mdcluster.handlers.failover.commands import FailoverCommands
 from mdcluster.handlers.failover.configuring import Checked, Configurator
@@ -52,7 +52,7 @@ FULL = (
     "--mount=/srv//data/ --mount-options=noatime --unit=pg@15.2 --unit a.service,b --reboot "
     "--address=192.0.2.10/255.255.255.0 --interface=eth0 --prefer=n1,n0 --with-array=logs:/srv/l"
 )
-STACK = Stack(
+STACK = StorageStack(
     (model.Layer(model.LayerKind.LUKS, "secret"), model.Layer(model.LayerKind.LVM, "vg")),
     (model.FileSystem("vg-a", "/srv/a", "noatime"), model.FileSystem("vg-b", "/srv/b")),
 )
@@ -232,7 +232,7 @@ def test_a_stored_stack_outlasts_other_changes():
     assert [one.mount_options for one in changed.mounts] == ["noatime", "nodev"]
     with pytest.raises(RequestError, match="must be found anew"):
         new_config(typed("--mount="), seen)
-    plain = Stack(direct=(model.FileSystem("data", "/srv/d"),))
+    plain = StorageStack(direct=(model.FileSystem("data", "/srv/d"),))
     assert new_config(typed("--mount=auto"), seen, plain) == mounted(DATA, "/srv/d").config
 
 
@@ -409,12 +409,12 @@ def test_advice_names_only_the_candidates():
 
 
 def test_guests_take_the_open_volume_group_and_outlast_other_changes():
-    found, seen = Stack(STACK.layers[1:]), view(level=9)
+    found, seen = StorageStack(STACK.layers[1:]), view(level=9)
     args = typed("--guest=web --guest=db,web")
     assert arrays_to_search(args, seen) == [DATA]
     config = new_config(args, seen, found)
     assert (config.services.guests, config.services.layers) == (("web", "db"), found.layers)
-    assert not new_config(args, seen, Stack()).services.layers
+    assert not new_config(args, seen, StorageStack()).services.layers
 
     seen = view(model.Failover(config), level=9)
     assert new_config(typed("--prefer=n1"), seen).services == config.services

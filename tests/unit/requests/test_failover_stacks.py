@@ -23,9 +23,8 @@ from mdcluster.core.rules.forecast.facts import Remedy
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.failover.host.stack import find_stack
 from mdcluster.failover.model.differences import difference
-from mdcluster.failover.model.records import HostSetup, Spec, Transient
-from mdcluster.failover.model.records import Volume as AgentVolume
-from mdcluster.failover.model.stacks import Outsider, Stack
+from mdcluster.failover.model.records import HostSetup, Spec, Transient, VolumeSpec
+from mdcluster.failover.model.stacks import Outsider, StorageStack
 from mdcluster.handlers.failover import queries
 from mdcluster.handlers.failover.candidates import portions
 from mdcluster.handlers.failover.live_changes import interruptions
@@ -172,7 +171,7 @@ def test_a_directory_that_is_bound_to_itself_counts_only_for_its_flags(mounted):
 async def test_an_agent_that_cannot_tell_hides_a_difference_for_one_round(mounted, monkeypatch):
     monkeypatch.setattr(queries, "find_stack", lambda *_: mounted(WHOLE, BOUND))
     asked = queries.HostQueries(HostSetup, tuple, AsyncMock(side_effect=MdclusterError("silent")))
-    spec, services = Spec((AgentVolume("data", "/srv/a"),)), replace(RECORDED, binds=())
+    spec, services = Spec((VolumeSpec("data", "/srv/a"),)), replace(RECORDED, binds=())
     found = [await asked.difference(spec, partial(differs, services)) for _ in range(2)]
     assert [one and one.remedy for one in found] == [None, Remedy.RECORD]
 
@@ -185,7 +184,7 @@ def test_another_array_must_move_with_the_files_that_need_it(mounted):
         "the xfs mount on /srv/a/l does not move",
         "the tmpfs mount on /srv/a/t does not move",
     ]
-    below = Stack(problems=("a also uses b",), outsiders=(Outsider("md_logs"),))
+    below = StorageStack(problems=("a also uses b",), outsiders=(Outsider("md_logs"),))
     for found, prevents_start in ((inner, False), (below, True)):
         one = differs(RECORDED, found)
         assert (one.missing_arrays, one.prevents_start) == ((LOGS.uuid,), prevents_start)
@@ -249,12 +248,12 @@ def test_a_new_array_cannot_take_the_point_of_another_arrays_bind_mount():
 def test_naming_a_volume_of_another_array_keeps_the_first_arrays_mount():
     layers, mapped = (Layer(LayerKind.LVM, "vg"),), (FileSystem("vg-v", "/srv/v"),)
     plain = Services((Volume(DATA.uuid, "/srv/a"), Volume(LOGS.uuid)))
-    found = Stack(layers, mapped, direct=(FileSystem("data", "/srv/a"),))
+    found = StorageStack(layers, mapped, direct=(FileSystem("data", "/srv/a"),))
     both = replace(plain, layers=layers, mapped=mapped)
     assert configured("--mount=/srv/v", found, plain) == both
     assert configured("--mount=/srv/v", old=both) == both
     # Here the first array has been given to LVM since.
-    assert configured("--mount=/srv/v", Stack(layers, mapped), plain).mounts == mapped
+    assert configured("--mount=/srv/v", StorageStack(layers, mapped), plain).mounts == mapped
 
 
 def test_a_bind_mount_does_not_stay_read_only_because_its_array_was(mounted, tmp_path):

@@ -6,14 +6,16 @@ from types import SimpleNamespace
 import pytest
 
 from mdcluster.daemon.monitors.carrier import has_carrier
-from mdcluster.failover.host.network import Assignment
+from mdcluster.failover.host.network import InterfaceAddress
 
 LOWER = {"br0": ("bond0", "tap0"), "bond0": ("eth0", "eth1"), "br1": ("tap0",)}
 NAMES = ("br0", "br1", "bond0", "eth0", "eth1", "eth2", "tap0")
 ADDRESSES = {"br0": "192.0.2.1/24", "br1": "198.51.100.1/24", "eth2": "fe80::1/64"}
 NETWORK = SimpleNamespace(
     interfaces=lambda: {name: NAMES.index(name) for name in NAMES},
-    assignments=lambda: [Assignment(NAMES.index(x), ip_interface(a)) for x, a in ADDRESSES.items()],
+    assignments=lambda: [
+        InterfaceAddress(NAMES.index(x), ip_interface(a)) for x, a in ADDRESSES.items()
+    ],
 )
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.core.model.failover import Services
 from mdcluster.daemon.trials.cable import find_cabling
-from mdcluster.failover.host.network import Assignment
+from mdcluster.failover.host.network import InterfaceAddress
 
 LOWER = {"br0": ("bond0", "tap0"), "bond0": ("eth0", "eth1"), "vlan2": ("eth2",)}
 NAMES = ("lo", "br0", "bond0", "eth0", "eth1", "eth2", "tap0", "vlan2", "veth0", "dummy0")
@@ -20,7 +20,9 @@ ADDRESSES = {
 }
 NETWORK = SimpleNamespace(
     interfaces=lambda: {name: NAMES.index(name) for name in NAMES},
-    assignments=lambda: [Assignment(NAMES.index(x), ip_interface(a)) for x, a in ADDRESSES.items()],
+    assignments=lambda: [
+        InterfaceAddress(NAMES.index(x), ip_interface(a)) for x, a in ADDRESSES.items()
+    ],
 )
 FAILOVERS = {
     "bridged": Services((), "10.0.0.9/24"),

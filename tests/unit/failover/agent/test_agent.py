@@ -14,7 +14,7 @@ from mdcluster.failover.agent.check import host_problems
 from mdcluster.failover.host import network
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.model.names import mount_unit_name, spec_problems
-from mdcluster.failover.model.records import HostSetup, Spec, Volume
+from mdcluster.failover.model.records import HostSetup, Spec, VolumeSpec
 from tests.support.failover_host import MOUNT_LINE, FakeHost
 from tests.support.failover_rig import PROGRAMS, SPEC, STOP_STEPS, SYSTEMD, running_rig, until
 
@@ -266,11 +266,11 @@ def test_bad_names_are_refused():
     points = "/", "/etc", "/proc/x", "srv", "//srv", "/a/../b", "/a\nb", "/a\\", "/a ", "/a" * 200
     units = "-x.service", "*.service", "a@.service", "a.target", "a b.service", "mdclusterd.service"
     for spec in (
-        *(Spec((Volume("data", point),)) for point in points),
-        *(Spec((Volume("data", "/a", options),)) for options in ("ro\nrw", "ro,bind", "a\\")),
+        *(Spec((VolumeSpec("data", point),)) for point in points),
+        *(Spec((VolumeSpec("data", "/a", options),)) for options in ("ro\nrw", "ro,bind", "a\\")),
         *(Spec(units=(unit,)) for unit in units),
         *(Spec(address=one) for one in ("192.0.2.1", "x/24", "::1/128", "224.0.0.1/4")),
-        *(Spec(interface="a/b"), Spec((Volume("../sda"),))),
+        *(Spec(interface="a/b"), Spec((VolumeSpec("../sda"),))),
     ):
         assert len([*spec_problems(spec, SYSTEMD)]) == 1, spec
     assert len([*spec_problems(SPEC, HostSetup(nbd_dir="/nbd"))]) == 2

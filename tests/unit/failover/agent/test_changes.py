@@ -8,9 +8,9 @@ import pytest
 
 from mdcluster.core.model.failover import Action
 from mdcluster.failover.agent import change
-from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.model.mount_order import in_order
-from mdcluster.failover.model.records import Job, Progress, Spec, Volume
+from mdcluster.failover.model.records import Job, Progress, Spec, VolumeSpec
 from mdcluster.failover.parts.mounts import BindMount
 from tests.support.failover_host import MOUNT_LINE
 from tests.support.failover_rig import PROGRAMS, SPEC, running_rig, until
@@ -75,7 +75,7 @@ async def test_services_that_this_host_cannot_run_stop_nothing(rig):
 async def test_a_busy_mount_is_not_dropped(rig):
     await rig.up()
     rig.failing = {"umount /srv/data"}
-    order(rig, SPEC._replace(volumes=(Volume("data"),)))
+    order(rig, SPEC._replace(volumes=(VolumeSpec("data"),)))
     assert await settled(rig) == ["umount /srv/data"]
     assert "cannot unmount /srv/data" in progress(rig).change_error
 
@@ -85,7 +85,7 @@ async def test_other_options_restart_the_units_unless_the_mount_has_them(rig, is
     await rig.up()
     if is_applied:
         rig.write("proc/self/mountinfo", "30 1 9:512 / /srv/data rw,nodev - ext4 /dev/md_data rw")
-    order(rig, SPEC._replace(volumes=(Volume("data", "/srv/data", "x-a=5%,nodev"),)))
+    order(rig, SPEC._replace(volumes=(VolumeSpec("data", "/srv/data", "x-a=5%,nodev"),)))
     restart = ["stop db.service", "umount /srv/data", "fsck /dev/md_data"]
     restart += ["start srv-data.mount", "start db.service"]
     assert await settled(rig) == ([] if is_applied else restart)
@@ -95,7 +95,9 @@ async def test_other_options_restart_the_units_unless_the_mount_has_them(rig, is
     ("before", "after", "flags"), [("", "strictatime", "rw"), ("rw", "", "rw,relatime")]
 )
 async def test_options_that_the_kernel_words_differently_restart_nothing(rig, before, after, flags):
-    old, new = (SPEC._replace(volumes=(Volume("data", "/srv/data", x),)) for x in (before, after))
+    old, new = (
+        SPEC._replace(volumes=(VolumeSpec("data", "/srv/data", x),)) for x in (before, after)
+    )
     rig.order(Action.RUN, spec=old)
     await rig.reaches("up")
     rig.write("proc/self/mountinfo", f"30 1 9:512 / /srv/data {flags} - ext4 /dev/md_data rw")
@@ -114,8 +116,8 @@ async def test_a_unit_that_a_remaining_one_requires_is_not_dropped(rig):
 
 async def test_the_kernels_copy_of_a_remaining_mount_is_not_dropped(rig):
     """Its unmount would propagate, and take the original away from under the services."""
-    kept = *SPEC.volumes, Volume("logs", "/srv/data/a/l")
-    binds = Volume("/srv/data/a", "/opt/a"), Volume("/srv/data/a/l", "/opt/a/l")
+    kept = *SPEC.volumes, VolumeSpec("logs", "/srv/data/a/l")
+    binds = VolumeSpec("/srv/data/a", "/opt/a"), VolumeSpec("/srv/data/a/l", "/opt/a/l")
     inner = (
         f"{n} 1 9:513 / {point} rw,relatime - ext4 /dev/md_logs rw\n"
         for n, point in enumerate(("/srv/data/a/l", "/opt/a/l"))
@@ -130,7 +132,7 @@ async def test_the_kernels_copy_of_a_remaining_mount_is_not_dropped(rig):
 
 async def test_programs_stop_while_a_bind_mount_is_mounted_again(rig):
     def bound(options):
-        return SPEC._replace(volumes=(*SPEC.volumes, Volume("/srv/data/a", "/opt/a", options)))
+        return SPEC._replace(volumes=(*SPEC.volumes, VolumeSpec("/srv/data/a", "/opt/a", options)))
 
     rig.setup = PROGRAMS
     rig.write("proc/self/mountinfo", MOUNT_LINE + BIND_LINE.format("relatime"))
@@ -156,9 +158,9 @@ async def test_a_bind_mount_gets_its_own_access_times(rig, inherited, wanted, re
         if program == "mount":
             options.append(words[0])
             rig.write("proc/self/mountinfo", MOUNT_LINE + BIND_LINE.format(inherited))
-        return Outcome(0, "")
+        return CommandOutcome(0, "")
 
-    options, bind = [], Volume("/srv/data/a", "/opt/a", wanted)
+    options, bind = [], VolumeSpec("/srv/data/a", "/opt/a", wanted)
     job = Job("g", 1, Action.RUN, Spec((*SPEC.volumes, bind)))
     rig.write("proc/self/mountinfo", MOUNT_LINE)
     rig.run = run
@@ -215,7 +217,7 @@ async def test_programs_run_again_with_the_new_services(rig):
 async def test_a_start_that_systemd_rejects_gives_its_cause(rig, monkeypatch, is_change):
     async def run(*words, usual=rig.run):
         if words[1] == "start" and words[-1] == "web.service":
-            return Outcome(5, "Failed to start web.service: Unit a.target not found.")
+            return CommandOutcome(5, "Failed to start web.service: Unit a.target not found.")
         return await usual(*words)
 
     monkeypatch.setattr(rig, "run", run)
@@ -270,7 +272,7 @@ async def test_a_hung_network_driver_does_not_delay_the_freeze(rig, monkeypatch)
 
 def test_a_mount_comes_after_those_that_it_needs():
     def ordered(*mounts):
-        spec = Spec(tuple(Volume(*one.split()) for one in mounts))
+        spec = Spec(tuple(VolumeSpec(*one.split()) for one in mounts))
         return [one.mount_point for one in in_order(spec)]
 
     assert ordered("/b/c/d /a", "y /a/y", "x /b/c") == ["/b/c", "/a", "/a/y"]

@@ -13,12 +13,12 @@ from mdcluster.failover.agent import agent, run
 from mdcluster.failover.agent.check import host_problems
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.batches import Batches
-from mdcluster.failover.model.records import Job, Mailbox, Plan, Progress, Spec, Volume
+from mdcluster.failover.model.records import Job, Mailbox, Plan, Progress, Spec, VolumeSpec
 from mdcluster.failover.parts.units import Units
 from tests.support.failover_host import FakeHost
 from tests.support.failover_rig import PROGRAMS, SYSTEMD, running_rig, until
 
-SPECS = [Spec((Volume(f"r{n}", f"/srv/r{n}"),), units=(f"db{n}.service",)) for n in range(32)]
+SPECS = [Spec((VolumeSpec(f"r{n}", f"/srv/r{n}"),), units=(f"db{n}.service",)) for n in range(32)]
 
 
 def job_of(spec):
@@ -134,7 +134,7 @@ async def test_an_idle_tick_reads_the_lease_for_all_groups_at_once(tmp_path_fact
     reads, read = Counter(), Mailbox._read
     async with running_rig(tmp_path_factory, monkeypatch) as rig:
         rig.setup = PROGRAMS
-        rig.plan(jobs=tuple(job_of(Spec((Volume(x.name),))) for x in SPECS))
+        rig.plan(jobs=tuple(job_of(Spec((VolumeSpec(x.name),))) for x in SPECS))
         await until(lambda: rig.states() == [(1, "up")] * len(SPECS))
         monkeypatch.setattr(Mailbox, "_read", lambda x, name: reads.update([name]) or read(x, name))
         await until(lambda: reads["plan"] >= 50)  # Each tick reads the plan once.
@@ -145,7 +145,7 @@ async def test_an_idle_tick_reads_the_lease_for_all_groups_at_once(tmp_path_fact
 
 async def test_a_start_reads_only_its_own_unit_files_and_restores_them(fake, monkeypatch):
     fake.mailbox.write(Plan(SYSTEMD, tuple(SPECS)))
-    supervisor = agent.Agent(fake.host, lambda: False)
+    supervisor = agent.Agent(fake.host)
     await supervisor.install_unit_files(SPECS[0])
     paths, read = [], Path.read_text
     monkeypatch.setattr(Path, "read_text", lambda x, **more: paths.append(x) or read(x, **more))
@@ -170,13 +170,13 @@ async def test_the_checks_of_all_groups_share_their_commands(fake):
 
 async def test_groups_that_start_at_different_times_poll_together(fake, monkeypatch):
     supervisor, loop, polls_s = (
-        agent.Agent(fake.host, lambda: False),
+        agent.Agent(fake.host),
         asyncio.get_running_loop(),
         [],
     )
     fake.mailbox.write_lease(fake.now_ms + 1000)
     for now_s in (0.5, 1.25, run.POLL_S - 0.25):
-        one = run.Run(fake.host, supervisor, Progress(job_of(Spec((Volume("r"),))), PROGRAMS))
+        one = run.Run(fake.host, supervisor, Progress(job_of(Spec((VolumeSpec("r"),))), PROGRAMS))
         one.steer(Action.RUN, PROGRAMS)
         with monkeypatch.context() as patch:
             patch.setattr(loop, "time", lambda now_s=now_s: now_s)

@@ -13,8 +13,8 @@ from mdcluster.core.rules.failover.retries import with_status
 from mdcluster.failover.agent import link_watch, run
 from mdcluster.failover.host import address_probe
 from mdcluster.failover.host.commands import Commands
-from mdcluster.failover.host.network import Assignment
-from mdcluster.failover.model.records import Job, Spec, Volume, json_line
+from mdcluster.failover.host.network import InterfaceAddress
+from mdcluster.failover.model.records import Job, Spec, VolumeSpec, json_line
 from mdcluster.failover.parts import address, users
 from tests.support.failover_host import DB_GROUP, MOUNT_LINE
 from tests.support.failover_rig import PROGRAMS, SPEC, STOP_STEPS, SYSTEMD, running_rig, until
@@ -67,7 +67,7 @@ async def other_users(rig):
 
 async def test_an_address_in_use_is_a_warning_and_no_problem(rig):
     await rig.up()
-    spec = Spec((Volume("logs"),), "192.0.2.11/24")
+    spec = Spec((VolumeSpec("logs"),), "192.0.2.11/24")
     assert await ask(rig, {"claims": spec}) == {"claims": []}
     rig.neighbour = "02:00:00:00:00:07"
     (warning,) = (await ask(rig, {"claims": spec}))["claims"]
@@ -232,7 +232,7 @@ async def test_the_address_yields_to_the_hosts_own_but_not_to_another_floating_o
     rig.order(Action.RUN, spec=SPEC._replace(interface="eth0"))
     await rig.reaches("up")
     rig.plan(candidacies=(other,), jobs=rig.mailbox.plan().jobs)
-    rig.addresses.append(Assignment(2, ip_interface(other.address)))
+    rig.addresses.append(InterfaceAddress(2, ip_interface(other.address)))
     await after(rig, 0)
     assert "remove address" not in rig.steps
     rig.addresses[1] = own
@@ -337,7 +337,7 @@ async def test_the_users_of_a_mount_inside_the_file_system_are_named_and_ended(r
 
 async def test_a_nested_failover_is_no_other_user(rig):
     await rig.up()
-    nested = Job("h", 1, Action.STOP, Spec((Volume("logs", "/srv/data/logs"),)))
+    nested = Job("h", 1, Action.STOP, Spec((VolumeSpec("logs", "/srv/data/logs"),)))
     rig.plan(jobs=(*rig.mailbox.plan().jobs, nested))
     mount = "31 30 9:513 / /srv/data/logs rw - ext4 /dev/md_logs rw\n"
     rig.write("proc/self/mountinfo", MOUNT_LINE + mount)
@@ -351,7 +351,7 @@ async def test_a_nested_failover_is_no_other_user(rig):
 @pytest.mark.parametrize("setup", [SYSTEMD, PROGRAMS], ids=["systemd", "programs"])
 async def test_a_mount_does_not_hide_that_of_another_failover(rig, setup):
     rig.setup = setup
-    nested = Job("h", 1, Action.RUN, Spec((Volume("logs", "/srv/data/logs"),)))
+    nested = Job("h", 1, Action.RUN, Spec((VolumeSpec("logs", "/srv/data/logs"),)))
     rig.write("proc/self/mountinfo", NESTED_LINE)
 
     def outer():

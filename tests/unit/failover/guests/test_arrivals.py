@@ -8,7 +8,7 @@ import pytest
 from mdcluster.core.model.failover import Duty
 from mdcluster.failover.guests import departure, sending
 from mdcluster.failover.guests.bundles import expanded
-from mdcluster.failover.guests.copies import Copies
+from mdcluster.failover.guests.copies import BundleCopies
 from mdcluster.failover.model.records import DutyProgress
 from mdcluster.scheduling.workers import Workers
 from tests.support.failover_rig import until
@@ -89,7 +89,7 @@ async def test_an_arriving_copy_is_not_packed_although_its_host_had_the_current_
     a, b = hosts
     digest = a.copies.latest
     b.store.set_applied("web", b.store.bundle(digest, "web").stamp)
-    b.copies = Copies(b.state_dir, "g", b.files, Workers(), lambda _: True)
+    b.copies = BundleCopies(b.state_dir, "g", b.files, Workers(), lambda _: True)
     a.virsh("migrate", "--suspend", "web", TO_B)
     b.set_state("web", "blank")
     assert expanded((await pack_shared(b, digest)).contents.variables) == b"first"

@@ -30,7 +30,7 @@ async def digest(hosts):
 
 def test_a_store_of_format_1_opens_whole():
     """The cluster has committed the digest, so it must not change either."""
-    stored = store.Store(Path(__file__).parents[3] / "fixtures/guest-bundles-1", "group")
+    stored = store.BundleStore(Path(__file__).parents[3] / "fixtures/guest-bundles-1", "group")
     bundle = stored.bundles("cd40af24d069e18b")["web"]
     assert (bundle.domain.name, bundle.stamp, stored.applied("web")) == ("web", (4, 7), (4, 6))
     assert expanded(bundle.contents.variables) == b"variables"

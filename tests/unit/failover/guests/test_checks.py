@@ -8,13 +8,13 @@ import pytest
 from mdcluster.core.model.failover import Layer, LayerKind
 from mdcluster.failover.guests import checks
 from mdcluster.failover.guests.domain import parse_domain
-from mdcluster.failover.model.records import Blocker, Hazard, Spec, Volume
+from mdcluster.failover.model.records import Blocker, Hazard, Spec, VolumeSpec
 from mdcluster.handlers.failover.guest_checks import Inspector
 from tests.support.guest_hosts import SPEC
 from tests.support.mock_libvirt import MACHINE, disk_xml, guest_uuid, guest_xml
 
 LAYERS = (Layer(LayerKind.LUKS, "secret"), Layer(LayerKind.LVM, "my-vg"))
-STACKED = Spec((Volume("pool1"), Volume("images", "/srv/images")), layers=LAYERS)
+STACKED = Spec((VolumeSpec("pool1"), VolumeSpec("images", "/srv/images")), layers=LAYERS)
 PLAIN = guest_xml("web", "/dev/md/r")
 CPU = "<cpu mode='custom'><model>EPYC</model></cpu>"
 NETWORK = "<interface type='network'><source network='lan'/></interface>"

@@ -4,16 +4,16 @@ import pytest
 
 from mdcluster.core.model.failover import Action, Layer, LayerKind
 from mdcluster.failover.guests import obstacles
-from mdcluster.failover.host.commands import Outcome
-from mdcluster.failover.model.records import HostSetup, Job, Progress, Spec, Volume
+from mdcluster.failover.host.commands import CommandOutcome
+from mdcluster.failover.model.records import HostSetup, Job, Progress, Spec, VolumeSpec
 from tests.support.failover_host import FakeHost
 
-SPEC = Spec((Volume("pool"),), layers=(Layer(LayerKind.LVM, "guests"),), guests=("web",))
+SPEC = Spec((VolumeSpec("pool"),), layers=(Layer(LayerKind.LVM, "guests"),), guests=("web",))
 PLAIN = "  WARNING: any\n  db|-wi-ao----|linear\n  mail|-wi-------|striped\n"
 
 
 class LvmHost(FakeHost):
-    listing = Outcome(0, PLAIN)
+    listing = CommandOutcome(0, PLAIN)
 
     async def run(self, *_):
         return self.listing
@@ -32,12 +32,12 @@ async def test_linear_and_striped_volumes_can_be_shared(tmp_path):
     ["twi---tz--|thin-pool", "Vwi-aotz--|thin", "owi-aos---|linear", "swi-a-s---|linear"],
 )
 async def test_a_thin_volume_or_a_snapshot_cannot(tmp_path, row):
-    (host := LvmHost(tmp_path)).listing = Outcome(0, f"{PLAIN}  web|{row}\n")
+    (host := LvmHost(tmp_path)).listing = CommandOutcome(0, f"{PLAIN}  web|{row}\n")
     assert "guests/web" in await host.obstacle()
 
 
 async def test_volumes_that_cannot_be_listed_are_not_shared(tmp_path):
-    (host := LvmHost(tmp_path)).listing = Outcome(5, "no such group")
+    (host := LvmHost(tmp_path)).listing = CommandOutcome(5, "no such group")
     assert "lvs has failed" in await host.obstacle()
 
 

@@ -10,7 +10,7 @@ import pytest
 from mdcluster.core.model.failover import Duty
 from mdcluster.failover.guests import part as guests_part
 from mdcluster.failover.guests import processes, reactions, virsh
-from mdcluster.failover.model.records import DutyProgress, Spec, Volume
+from mdcluster.failover.model.records import DutyProgress, Spec, VolumeSpec
 from mdcluster.failover.parts.part import PartError
 from mdcluster.failover.parts.users import OtherUsers
 from mdcluster.host.processes import stat_fields
@@ -106,7 +106,7 @@ async def test_the_late_end_of_an_earlier_stop_is_no_shutdown(host, part, monkey
     await part.stop()
     part = host.own(host.copies.latest, epoch=2)
     with monkeypatch.context() as patch:
-        active = dict.fromkeys(GUESTS, virsh.Condition.ACTIVE)
+        active = dict.fromkeys(GUESTS, virsh.GuestCondition.ACTIVE)
         patch.setattr(virsh.Virsh, "conditions", AsyncMock(return_value=active))
         await part.is_up()
     assert await part.is_up()
@@ -118,7 +118,7 @@ async def test_the_guests_are_not_among_the_other_users(host, part):
     fake.write("proc/self/mountinfo", MOUNT_LINE)
     for pid, name in ((host.pid("web"), "qemu"), (os.getpid(), "bash")):
         fake.add_process(pid, name, "/srv/data")
-    job = host.progress.job._replace(spec=Spec((Volume("data", "/srv/data"),), guests=GUESTS))
+    job = host.progress.job._replace(spec=Spec((VolumeSpec("data", "/srv/data"),), guests=GUESTS))
     users = OtherUsers(fake.host, fake, host.progress._replace(job=job, devices=("/dev/md_data",)))
     assert await users.names() == [f"bash (pid {os.getpid()}) uses data"]
 

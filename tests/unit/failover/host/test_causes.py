@@ -6,7 +6,7 @@ import pytest
 
 from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.failover.host import causes
-from mdcluster.failover.host.commands import Outcome
+from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.host.stack import Devices
 from mdcluster.failover.parts.layers import VolumeGroup
 from mdcluster.failover.parts.part import PartError
@@ -36,7 +36,7 @@ class JournalHost(FakeHost):
         for word in self.answers.keys() & {*words}:
             if isinstance(answer := self.answers[word], Exception):
                 raise answer
-            return Outcome(0, answer) if answer is not None else await asyncio.Future()
+            return CommandOutcome(0, answer) if answer is not None else await asyncio.Future()
         return await super().run(*words)
 
 
@@ -49,7 +49,7 @@ def host(tmp_path, monkeypatch):
 async def test_lvms_refusal_survives_its_warnings_which_go_to_the_log(tmp_path, caplog):
     class Failing:
         async def run(self, *_):
-            return Outcome(5, PARTIAL)
+            return CommandOutcome(5, PARTIAL)
 
     with pytest.raises(PartError) as raised:
         await VolumeGroup(Failing(), Devices(tmp_path, []), "vg").activate()
@@ -61,10 +61,10 @@ async def test_lvms_refusal_survives_its_warnings_which_go_to_the_log(tmp_path, 
 
 
 def test_a_summary_cuts_no_word_and_is_never_empty():
-    assert {*Outcome(1, "größer " * 99).summary.split()} == {"größer", "..."}
-    assert len(Outcome(1, "größer " * 99).summary.encode()) <= 180
-    assert Outcome(1, "  WARNING: only this\n").summary == "WARNING: only this"
-    assert Outcome(3, "\n").summary == "exit code 3"
+    assert {*CommandOutcome(1, "größer " * 99).summary.split()} == {"größer", "..."}
+    assert len(CommandOutcome(1, "größer " * 99).summary.encode()) <= 180
+    assert CommandOutcome(1, "  WARNING: only this\n").summary == "WARNING: only this"
+    assert CommandOutcome(3, "\n").summary == "exit code 3"
 
 
 async def test_a_mount_gives_the_message_of_its_own_run(host):
@@ -113,7 +113,9 @@ async def test_a_unit_that_has_never_run_says_why(host, word, answer, end):
 
 
 @pytest.mark.parametrize("fault", [None, FileNotFoundError()])
-@pytest.mark.parametrize(("word", "text"), [("show", ""), ("journalctl", "db.service has failed")])
+@pytest.mark.parametrize(
+    ("word", "text"), [("show", None), ("journalctl", "db.service has failed")]
+)
 async def test_a_hung_or_missing_tool_costs_only_its_details(host, monkeypatch, word, text, fault):
     monkeypatch.setattr(causes, "_DEADLINE_S", 0.01)
     host.units["db.service"] |= FAILED

@@ -10,7 +10,7 @@ import pytest
 
 from mdcluster.core.model.failover import Action
 from mdcluster.failover.host import prober
-from mdcluster.failover.model.records import HostSetup, Job, Progress, Spec, Volume
+from mdcluster.failover.model.records import HostSetup, Job, Progress, Spec, VolumeSpec
 from mdcluster.failover.parts import file_system_watch
 from mdcluster.failover.parts.file_system_watch import FileSystemWatch
 from mdcluster.failover.parts.mounts import MountPart
@@ -65,7 +65,7 @@ async def assert_answers(fake):
 
 
 async def stop_mount(fake, point):
-    volume = Volume("data", point)
+    volume = VolumeSpec("data", point)
     job = Job("g", 1, Action.STOP, Spec((volume,)))
     await MountPart(
         fake.host, fake, Progress(job, HostSetup(), devices=("/dev/md_data",)), volume

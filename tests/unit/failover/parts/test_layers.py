@@ -5,7 +5,7 @@ import pytest
 from mdcluster.core.model.failover import Action, FileSystem
 from mdcluster.failover.host import nfs
 from mdcluster.failover.model.records import Job, Progress
-from mdcluster.failover.model.stacks import Stack
+from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.failover.parts.part import PartError
 from mdcluster.failover.parts.users import OtherUsers
 from mdcluster.handlers.failover.stacks import layer_name
@@ -24,14 +24,14 @@ def test_luks_is_found_on_lvm_with_the_options_that_were_chosen(host):
     host.mount("my--vg-b", "/srv/a/b", "rw,attr2,inode64,prjquota")
     host.mount("secret", "/srv/a")
     mapped = FileSystem("secret", "/srv/a"), FileSystem("my--vg-b", "/srv/a/b", "prjquota")
-    assert host.found("data") == Stack((LVM, LUKS), mapped)
+    assert host.found("data") == StorageStack((LVM, LUKS), mapped)
 
 
 def test_a_group_on_two_arrays_needs_both_and_comes_after_the_luks_device_of_either(host):
     host.map("my--vg-a", "LVM-1", "md_data")
     host.map("secret", "CRYPT-LUKS2-1", "md_logs")
     host.map("my--vg-b", "LVM-2", "md_data", "secret")
-    assert host.found("data", "logs") == Stack((LUKS, LVM))
+    assert host.found("data", "logs") == StorageStack((LUKS, LVM))
     assert "my--vg-b also uses /dev/mapper/secret" in host.found("data").problems[0]
 
 

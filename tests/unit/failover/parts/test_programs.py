@@ -9,10 +9,10 @@ from mdcluster.core.model.failover import Action
 from mdcluster.failover.agent import check
 from mdcluster.failover.host import commands
 from mdcluster.failover.host.interpreters import missing_interpreter
-from mdcluster.failover.model.records import Spec, Volume
+from mdcluster.failover.model.records import Spec, VolumeSpec
 from tests.support.failover_rig import PROGRAMS, running_rig, until
 
-SPEC = Spec((Volume("data"),))
+SPEC = Spec((VolumeSpec("data"),))
 
 
 def script(path, text):
