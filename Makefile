@@ -8,9 +8,12 @@ WALK_S ?= 1200
 VM_RESULTS ?= .vm-results.jsonl
 JOBS   ?= $(shell nproc)
 PREFIX ?= /opt/mdcluster
+SETTINGS := /etc/mdcluster.toml
 
 COMMANDS := mdclusterd mdcadm mdcinspect
 HOST_FILES := $(PYTHON) -B -m mdcluster.hostfiles --root '$(DESTDIR)/'
+# The version in PREFIX, if any. Its interpreter is not asked, as a change of Python breaks that.
+INSTALLED = $(patsubst mdcluster-%.dist-info,%,$(notdir $(wildcard $(PREFIX)/lib/python*/site-packages/mdcluster-*.dist-info)))
 
 # Daemons and commands that are compiled anew at each start need twice as long for it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -314,6 +317,7 @@ test-debian: extended-tools deb-libraries $(READY) ## unit and cluster tests wit
 	PYTHONPATH=$(abspath $(VENV)/debian) $(BIN)/pytest -q $(SPREAD) -m 'not soak' $(or $(TESTS),tests/unit tests/cluster)
 
 install: ## on this host, as root: the package in PREFIX, its commands, what install-host has (see docs/guide/INSTALL.md)
+	@$(PYTHON) -I mdcluster/upgrade_check.py --config '$(SETTINGS)' --installed '$(INSTALLED)'
 	rm -rf build
 	$(PYTHON) -m venv $(PREFIX)
 	$(PREFIX)/bin/pip install --disable-pip-version-check --quiet .

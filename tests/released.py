@@ -6,10 +6,8 @@ from pathlib import Path
 
 import pytest
 
-COMMIT = "bb6213a"
-VERSION = "0.2.0.dev0"
 RELEASES = {
-    COMMIT: (VERSION, 2),
+    "bb6213a": ("0.2.0.dev0", 2),
     "589c7a5": ("0.3.0", 3),
     "227e223": ("0.4.0", 4),
     "fc30869": ("0.4.0", 5),  # The changelog calls this release 0.5.0.
@@ -23,14 +21,20 @@ PREVIOUS = list(RELEASES)[-1]
 ROOT = Path(__file__).parents[1]
 
 
-def install(target, commit=COMMIT, version=None):
+def marked(*in_ci):
+    """Return all releases as a test's parameters. CI runs `in_ci`, and `make soak` the others."""
+    mark = pytest.mark
+    return [pytest.param(x, marks=mark.extended if x in in_ci else mark.soak) for x in RELEASES]
+
+
+def install(target, commit, version=None):
     """Install a release in `target` as its wheel would. Return a Python command that uses it."""
     command = ["git", "-C", ROOT, "archive", commit, "mdcluster", "daemon", "tools"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
         pytest.skip(
-            f"this copy has no git history with {commit}, so no rolling upgrade is run; "
+            f"this copy has no git history with {commit}, so no upgrade is run; "
             "tests/unit/releases/test_released_formats.py still opens that release's stored formats"
         )
     version = version or RELEASES[commit][0]

@@ -27,6 +27,22 @@ class MixedCluster(TracedCluster):
         assert done.returncode == code, done.stderr
         return done.stdout
 
+    def start_release(self, python, names=()):
+        """Start these daemons, by default all, and wait for a writer."""
+        for name in names or self.daemons:
+            self[name].python = python
+        if not names:
+            self.start_all()
+        for name in names:
+            self[name].start()
+        self.writer()
+
+    def levels(self):
+        return {daemon.status().feature_level for daemon in self.live_daemons}
+
+    def until_level(self, level):
+        self.until(lambda: self.levels() == {level}, f"every node is at level {level}")
+
     def install(self, name, python, loads):
         assert self[name].stop() == 0
         self.assert_undisturbed()
