@@ -1,8 +1,10 @@
 """`feature_level_max`: a rolling upgrade with the level held, the way back, and the raise."""
 
+import sys
+
 import pytest
 
-from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.version import VERSION
 from tests import released
 from tests.blocks import scattered_blocks
@@ -12,15 +14,22 @@ from tests.cluster.support.workload import Workload, verify_everywhere
 
 pytestmark = pytest.mark.cluster
 
+NEXT_LEVEL = MAX_FEATURE_LEVEL + 1
+RAISE_LEVEL = f"""
+import runpy, sys
+from mdcluster.core.model import features
+features.MAX_FEATURE_LEVEL = {NEXT_LEVEL}
+del sys.argv[:2]
+runpy.run_module(sys.argv[0], run_name="__main__")
+"""
+WITH_NEXT_LEVEL = [sys.executable, "-P", "-c", RAISE_LEVEL]
+"""This code with one more level, since a release need not have a level above its floor."""
+
 
 def hold(daemon, level):
     settings = daemon.config.read_text().partition("[policy]")[0]
     limit = f"[policy]\nfeature_level_max = {level}\n" if level else ""
     daemon.config.write_text(settings + limit)
-
-
-def levels(cluster):
-    return {daemon.status().feature_level for daemon in cluster.live_daemons}
 
 
 def test_one_node_holds_the_level_until_it_restarts_without_the_setting(tmp_path):
@@ -33,37 +42,43 @@ def test_one_node_holds_the_level_until_it_restarts_without_the_setting(tmp_path
             holder.start()
             cluster.writer()
 
-        hold(holder, 5)
-        cluster.start_all()
-        restart_with(5)
+        hold(holder, MAX_FEATURE_LEVEL)
+        cluster.start_release(WITH_NEXT_LEVEL)
+        restart_with(MAX_FEATURE_LEVEL)
         cluster.until(lambda: cluster["a"].status().level_held_by == ("c",), "a knows of the hold")
         advice = "remove [policy] feature_level_max and restart mdclusterd on c"
         report = cluster.mdcadm(CURRENT_PYTHON, "a", "--cluster")
-        assert f"level 5, held (to raise it, {advice})" in report
-        budget = "--sync-budget", "--total-speed=1M", "--json"
-        assert advice in cluster.mdcadm(CURRENT_PYTHON, "a", *budget, code=1)
+        assert f"level {MAX_FEATURE_LEVEL}, held (to raise it, {advice})" in report
 
         restart_with(None)
-        cluster.until(lambda: levels(cluster) == {MAX_FEATURE_LEVEL}, "the level rises")
-        journal, header = holder.state_dir / "journal", b"mdcjrnl%d" % MAX_FEATURE_LEVEL
+        cluster.until_level(NEXT_LEVEL)
+        journal, header = holder.state_dir / "journal", b"mdcjrnl%d" % NEXT_LEVEL
         cluster.until(lambda: journal.read_bytes().startswith(header), "c has stored the level")
-        restart_with(5)
+        restart_with(MAX_FEATURE_LEVEL)
         holder.until_text("has already reached level")
-        cluster.mdcadm(CURRENT_PYTHON, "c", *budget)
-
-
-OLDER = [pytest.param(x, marks=pytest.mark.soak) for x in ("227e223", "fc30869", "aeb0b32d")]
+        assert cluster.levels() == {NEXT_LEVEL}
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("commit", [*OLDER, "a8d0b702"])
-def test_upgrade_with_the_level_held_then_back_then_forward(tmp_path, commit):
-    version, level = released.RELEASES[commit]
-    old = released.install(tmp_path / "old", commit)
+def test_a_level_below_the_floor_is_no_longer_held(tmp_path):
+    level = FLOOR_FEATURE_LEVEL - 1
     with MixedCluster(tmp_path, default_timings=True) as cluster:
+        hold(cluster["c"], level)
+        cluster.start_release(released.install(tmp_path / "old", released.PREVIOUS))
+        assert cluster.levels() == {level}
         for daemon in cluster.daemons.values():
-            daemon.python = old
-        cluster.start_all()
+            assert daemon.stop() == 0
+        cluster.start_release(CURRENT_PYTHON)
+        cluster["c"].until_text("remove or raise the setting")
+        cluster.until(lambda: min(cluster.levels()) > level, "the level rises")
+
+
+@pytest.mark.extended
+def test_upgrade_with_the_level_held_then_back_then_forward(tmp_path):
+    version, level = released.RELEASES[released.PREVIOUS]
+    old = released.install(tmp_path / "old", released.PREVIOUS)
+    with MixedCluster(tmp_path, default_timings=True) as cluster:
+        cluster.start_release(old)
         legs = {x: [cluster.image(f"{x}{n}", 8) for n in range(2)] for x in ARRAYS}
         for array, raid in zip(ARRAYS, ("-l1", "-l10"), strict=True):
             cluster.mdcadm(old, "a", "-CR", array, raid, "-n2", "--assume-clean", *legs[array])
@@ -85,10 +100,10 @@ def test_upgrade_with_the_level_held_then_back_then_forward(tmp_path, commit):
 
         with loads[0], loads[1]:
             assert install_everywhere(CURRENT_PYTHON, level) == {VERSION}
-            assert levels(cluster) == {level}
+            assert cluster.levels() == {level}
             assert install_everywhere(old) == {version}
             assert install_everywhere(CURRENT_PYTHON) == {VERSION}
-            cluster.until(lambda: levels(cluster) == {MAX_FEATURE_LEVEL}, "the level rises")
+            cluster.until_level(MAX_FEATURE_LEVEL)
         cluster.assert_undisturbed()
         for array, load in zip(ARRAYS, loads, strict=True):
             verify_everywhere(load.sockets, load.blocks)

@@ -1,8 +1,15 @@
-"""Rolling upgrades from earlier releases, on their default timings, under a verifying workload."""
+"""Upgrades from earlier releases, on their default timings, under a verifying workload.
+
+The previous release is upgraded node by node. Any release is upgraded by stopping all daemons.
+"""
+
+from contextlib import contextmanager
 
 import pytest
 
-from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
+from mdcluster.control.errors import ControlError
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.model.waits import WaitCause
 from mdcluster.version import VERSION
 from tests import released
 from tests.blocks import scattered_blocks
@@ -15,105 +22,188 @@ pytestmark = pytest.mark.cluster
 SLOW = "[resync]\nspeed_max_kib = 128\nwindow_min_kib = 64\nwindow_max_kib = 64\n"
 
 
-OLDER = ("227e223", "fc30869", "aeb0b32d", "a8d0b702")
-SOAK = [pytest.param(x, marks=pytest.mark.soak) for x in OLDER]
+class OldCluster(MixedCluster):
+    """Three daemons of a release. Its raid1 has a faulty member, and its raid10 resyncs slowly."""
+
+    def __init__(self, base, commit):
+        super().__init__(base, settings=SLOW, default_timings=True)
+        self.version, self.level = released.RELEASES[commit]
+        self.old = released.install(base / "old", commit)
+        self.one = [self.image(f"one{n}", 8) for n in range(3)]
+        self.ten = [self.image(f"ten{n}", 48) for n in range(4)]
+        self.blocks = {}
+
+    def start_with_arrays(self):
+        self.start_release(self.old)
+        assert self["a"].status().version == self.version
+        for image in self.ten:
+            fill_with_noise(image, 1)
+        self.mdcadm(self.old, "a", "-CR", "/dev/md/one", "-l1", "-n3", "--assume-clean", *self.one)
+        self.mdcadm(self.old, "a", "/dev/md/one", "--fail", self.one[2])
+        self.mdcadm(self.old, "a", "-CR", "/dev/md/ten", "-l10", "-n4", "--chunk=64", *self.ten)
+        for array in ARRAYS:
+            self.blocks[array] = scattered_blocks(60, self.detail(array).array_sectors // 8, 3, 1)
+
+    @contextmanager
+    def loads(self):
+        one, ten = (Workload(self.sockets(x), self.blocks[x], pause_s=0.05) for x in ARRAYS)
+        with one, ten:
+            yield one, ten
+
+    def until_writes_on(self, names, loads):
+        for array, load in zip(ARRAYS, loads, strict=True):
+            self.until_running(array, names)
+            load.await_progress(names)
+
+    def repair(self, python):
+        """Let the resync end, and re-add the faulty member."""
+        assert "degraded" in self.mdcadm(python, "b", "--detail", "/dev/md/one")
+        for daemon in self.daemons.values():
+            daemon.config.write_text(daemon.config.read_text().replace(SLOW, ""))
+        for daemon in self.live_daemons:
+            self.mdcadm(python, daemon.name, "--reload")
+        self.until_in_sync("one")
+        self.mdcadm(python, "b", "/dev/md/one", "--re-add", self.one[2])
+        for array in ARRAYS:
+            assert {member.state for member in self.until_in_sync(array).members} == {"in_sync"}
+
+    def verify_reads(self, names):
+        for array in ARRAYS:
+            verify_everywhere(self.sockets(array, names), self.blocks[array])
+
+    def stop_and_verify(self):
+        self.verify_reads(self.daemons)
+        for array in ARRAYS:
+            self.stop_array(array)
+        for mirror in (self.one, self.ten[:2], self.ten[2:]):
+            assert_identical(mirror)
+        assert_has_writes(self.one[2], self.blocks["one"])
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("commit", ["bb6213a", "4af4c283", *SOAK])
-def test_rolling_upgrade(tmp_path, commit):
-    version, level = released.RELEASES[commit]
-    old = released.install(tmp_path / "old", commit)
-    with MixedCluster(tmp_path, settings=SLOW, default_timings=True) as cluster:
-        for daemon in cluster.daemons.values():
-            daemon.python = old
-        cluster.start_all()
-        assert cluster["a"].status().version == version
-        one = [cluster.image(f"one{n}", 8) for n in range(3)]
-        ten = [cluster.image(f"ten{n}", 48) for n in range(4)]
-        for image in ten:
-            fill_with_noise(image, 1)
-        cluster.mdcadm(old, "a", "-CR", "/dev/md/one", "-l1", "-n3", "--assume-clean", *one)
-        cluster.mdcadm(old, "a", "/dev/md/one", "--fail", one[2])
-        cluster.mdcadm(old, "a", "-CR", "/dev/md/ten", "-l10", "-n4", "--chunk=64", *ten)
-        loads = [
-            Workload(
-                cluster.sockets(x),
-                scattered_blocks(60, cluster.detail(x).array_sectors // 8, 3, 1),
-                pause_s=0.05,
-            )
-            for x in ARRAYS
-        ]
-        with loads[0], loads[1]:
-            upgrade(cluster, old, loads, version, level)
-            assert "degraded" in cluster.mdcadm(old, "b", "--detail", "/dev/md/one")
-            for name, daemon in cluster.daemons.items():
-                daemon.config.write_text(daemon.config.read_text().replace(SLOW, ""))
-                cluster.mdcadm(old, name, "--reload")
-            cluster.until_in_sync("one")
-            cluster.mdcadm(old, "b", "/dev/md/one", "--re-add", one[2])
-            for array in ARRAYS:
-                cluster.until_in_sync(array)
+def test_rolling_upgrade_from_the_previous_release(tmp_path):
+    with OldCluster(tmp_path, released.PREVIOUS) as cluster:
+        cluster.start_with_arrays()
+        old = cluster.old
+        with cluster.loads() as loads:
+            cluster.install("a", CURRENT_PYTHON, loads)
+            cluster.make_writer(CURRENT_PYTHON, "c")
+            for python in (CURRENT_PYTHON, old):
+                for name in "ac":
+                    run_everyday_commands(cluster, python, name)
+            cluster.install("b", CURRENT_PYTHON, loads)
+            cluster.make_writer(old, "a")
+            run_everyday_commands(cluster, old, "c")
+            status = cluster["b"].status()
+            assert status.feature_level == cluster.level
+            assert status.to_upgrade == (("c",) if cluster.level < MAX_FEATURE_LEVEL else ())
+            assert [node.version for node in status.nodes] == [VERSION, VERSION, cluster.version]
+            cluster.install("a", old, loads)  # The new code has written its journal as the writer.
+            for name in "ca":
+                cluster.install(name, CURRENT_PYTHON, loads)
+            cluster.until_level(MAX_FEATURE_LEVEL)
+            assert cluster.detail("ten").sync is not None
+            cluster.repair(old)
         cluster.assert_undisturbed()
-        for array, load in zip(ARRAYS, loads, strict=True):
-            verify_everywhere(load.sockets, load.blocks)
-            cluster.stop_array(array)
-        for mirror in (one, ten[:2], ten[2:]):
-            assert_identical(mirror)
-        assert_has_writes(one[2], loads[0].blocks)
-        if level < MAX_FEATURE_LEVEL:
-            assert_downgrade_refused(cluster["a"], old)
+        cluster.stop_and_verify()
 
 
-def upgrade(cluster, old, loads, version, level):
-    cluster.install("a", CURRENT_PYTHON, loads)
-    cluster.make_writer(CURRENT_PYTHON, "c")
-    # Everyday commands of the new mdcadm must get through the old writer, and so must refusals.
-    cluster.mdcadm(CURRENT_PYTHON, "a", "--pause", "/dev/md/ten")
-    assert '"code"' in cluster.mdcadm(
-        CURRENT_PYTHON, "a", "--action=check", "/dev/md/ten", "--json", code=1
-    )
-    cluster.mdcadm(CURRENT_PYTHON, "a", "--resume", "/dev/md/ten")
-    disks = [cluster.image(f"new{n}", 8) for n in range(2)]
-    cluster.mdcadm(
-        CURRENT_PYTHON, "a", "-CR", "/dev/md/new", "-l1", "-n2", "--assume-clean", *disks
-    )
-    for words in (["--action=check"], ["--action=idle"], ["--stop"], ["--assemble"], ["--release"]):
-        cluster.mdcadm(CURRENT_PYTHON, "a", *words, "/dev/md/new")
-    cluster.install("b", CURRENT_PYTHON, loads)
-    cluster.make_writer(old, "a")
-    status = cluster["b"].status()
-    assert (status.feature_level, status.to_upgrade) == (
-        level,
-        ("c",) if level < MAX_FEATURE_LEVEL else (),
-    )
-    shown = (
-        "0.2" if level == FIRST_FEATURE_LEVEL else version
-    )  # The first release sends no version.
-    assert [node.version for node in status.nodes] == [VERSION, VERSION, shown]
-    if level == FIRST_FEATURE_LEVEL:
-        refusal = cluster.mdcadm(
-            CURRENT_PYTHON, "b", "--stop", "--local", "/dev/md/one", "--json", code=1
-        )
-        assert "upgrade and start mdclusterd on c" in refusal
-    if level < 7:
-        refusal = cluster.mdcadm(CURRENT_PYTHON, "b", "--drain", "a", "--json", code=1)
-        assert "needs_upgrade" in refusal
-    cluster.install("a", old, loads)  # Downgrade a node whose journal the new code wrote as writer.
-    cluster.install("c", CURRENT_PYTHON, loads)
-    cluster.install("a", CURRENT_PYTHON, loads)
-    for daemon in cluster.live_daemons if level == FIRST_FEATURE_LEVEL else ():
-        daemon.until_line(lambda line: "lease_ms 500 -> " in line.get("what", ""), "new defaults")
-    cluster.until(
-        lambda: (
-            {daemon.status().feature_level for daemon in cluster.live_daemons}
-            == {MAX_FEATURE_LEVEL}
-        ),
-        "every node is at the newest level",
-    )
-    assert cluster.detail("ten").sync is not None
-    for report in ("--cluster", "--mdstat", "--history"):
-        assert cluster.mdcadm(old, "a", report)
+def run_everyday_commands(cluster, python, name):
+    def mdcadm(*words, code=0):
+        return cluster.mdcadm(python, name, *words, code=code)
+
+    for report in ("--cluster", "--mdstat", "--history", "--why"):
+        assert mdcadm(report)
+    mdcadm("--pause", "/dev/md/ten")
+    assert '"code"' in mdcadm("--action=check", "/dev/md/ten", "--json", code=1)
+    mdcadm("--resume", "/dev/md/ten")
+    count = len(list(cluster.images.iterdir()))
+    disks = [cluster.image(f"new{count + n}", 8) for n in range(2)]
+    mdcadm("-CR", "/dev/md/new", "-l1", "-n2", "--assume-clean", *disks)
+    for verb in ("--action=check", "--action=idle", "--stop", "--assemble", "--release"):
+        mdcadm(verb, "/dev/md/new")
+
+
+@pytest.mark.parametrize("commit", released.marked("bb6213a", "4af4c283"))
+def test_all_daemons_die_in_a_resync_and_two_of_three_are_upgraded(tmp_path, commit):
+    with OldCluster(tmp_path, commit) as cluster:
+        cluster.start_with_arrays()
+        with cluster.loads() as loads:
+            cluster.until_writes_on("abc", loads)
+            cluster.until(lambda: cluster.detail("ten").sync.position_sectors, "the resync moves")
+            for daemon in cluster.daemons.values():
+                daemon.freeze()  # No daemon may outlive another and react to its death.
+            for daemon in cluster.daemons.values():
+                daemon.kill()
+
+        cluster.start_release(CURRENT_PYTHON, "ab")
+        for array in ARRAYS:
+            cluster.until_running(array, "ab")
+        assert cluster.detail("ten").sync is not None
+        cluster.verify_reads("ab")
+        with cluster.loads() as loads:
+            cluster.until_writes_on("ab", loads)
+            cluster.repair(CURRENT_PYTHON)
+            assert cluster.levels() == {cluster.level}
+            cluster.start_release(CURRENT_PYTHON, "c")
+            cluster.until_level(MAX_FEATURE_LEVEL)
+            cluster.until_writes_on("abc", loads)
+        cluster.stop_and_verify()
+        if cluster.level < MAX_FEATURE_LEVEL:
+            assert_downgrade_refused(cluster["a"], cluster.old)
+
+
+@pytest.mark.extended
+def test_a_forgotten_daemon_of_an_older_release_is_refused_and_no_second_writer(tmp_path):
+    with OldCluster(tmp_path, "4af4c283") as cluster:
+        cluster.start_with_arrays()
+        cluster.make_writer(cluster.old, "c")
+        first, second, forgotten = cluster.daemons.values()
+
+        def upgrade(daemon):
+            assert daemon.stop() == 0
+            daemon.python = CURRENT_PYTHON
+            daemon.start()
+
+        def has_new_writer():
+            """The old daemon is asked last, so a lease of its own would overlap the new one."""
+            found = is_writer(first) or is_writer(second)
+            assert not (found and is_writer(forgotten))
+            return found
+
+        with cluster.loads() as loads:
+            upgrade(first)
+            first.until_text("too old to connect")
+            forgotten.until_text("do not overlap")
+            for load in loads:
+                load.await_progress("bc")
+            assert not first.status().writer
+            upgrade(second)
+            cluster.until(has_new_writer, "an upgraded node is the writer")
+            writer = cluster.writer_among([first, second])
+            cluster.until(
+                lambda: (
+                    has_new_writer()
+                    and WaitCause.FENCING in [x.cause for x in writer.status().waiting]
+                ),
+                "it waits for the fence",
+            )
+            cluster.until(lambda: not forgotten.status().io_lease_ms_left, "c may not write")
+            forgotten.kill()  # With the embedded driver, only the process's end is a fence.
+            cluster.until_writes_on("ab", loads)
+            cluster.start_release(CURRENT_PYTHON, "c")
+            cluster.until_level(MAX_FEATURE_LEVEL)
+            cluster.until_writes_on("abc", loads)
+            cluster.repair(CURRENT_PYTHON)
+        cluster.stop_and_verify()
+
+
+def is_writer(daemon):
+    try:
+        status = daemon.status() if daemon.alive else None
+    except ControlError:  # It is starting, or has just been fenced.
+        return False
+    return bool(status and status.writer == daemon.name and status.lease_ms_left)
 
 
 def assert_downgrade_refused(daemon, old):
@@ -124,42 +214,3 @@ def assert_downgrade_refused(daemon, old):
     assert daemon.wait_exit() == 3
     assert f"has format {MAX_FEATURE_LEVEL}" in daemon.log_text
     assert (daemon.state_dir / "journal").read_bytes() == journal
-
-
-@pytest.mark.soak
-def test_rolling_upgrade_from_level_3(tmp_path):
-    old = released.install(tmp_path / "old", "589c7a5")
-    with MixedCluster(tmp_path, default_timings=True) as cluster:
-        for daemon in cluster.daemons.values():
-            daemon.python = old
-        cluster.start_all()
-        legs = {x: [cluster.image(f"{x}{n}", 8) for n in range(2)] for x in ARRAYS}
-        for array, level in zip(ARRAYS, ("-l1", "-l10"), strict=True):
-            cluster.mdcadm(old, "a", "-CR", array, level, "-n2", "--assume-clean", *legs[array])
-        loads = [
-            Workload(cluster.sockets(x), scattered_blocks(60, 256, 3, 1), pause_s=0.05)
-            for x in ARRAYS
-        ]
-        grow = ("--grow", "one", "--bitmap-chunk=1M")
-        with loads[0], loads[1]:
-            cluster.install("a", CURRENT_PYTHON, loads)
-            for writer in "ba":
-                cluster.mdcadm(CURRENT_PYTHON, "a", "--transfer", writer)
-                assert "level 4" in cluster.mdcadm(CURRENT_PYTHON, "a", *grow, "--json", code=1)
-                cluster.mdcadm(CURRENT_PYTHON, "a", "one", "--fail", legs["one"][1])
-                cluster.mdcadm(CURRENT_PYTHON, "a", "one", "--re-add", legs["one"][1])
-                cluster.until_in_sync("one")
-            for name in "bc":
-                cluster.install(name, CURRENT_PYTHON, loads)
-            cluster.until(
-                lambda: cluster["a"].status().feature_level == MAX_FEATURE_LEVEL, "the level rises"
-            )
-            cluster.until_in_sync("one")
-            cluster.mdcadm(CURRENT_PYTHON, "a", *grow)
-            assert cluster.mdcadm(old, "a", "--detail", "one")
-        cluster.assert_undisturbed()
-        for array, load in zip(ARRAYS, loads, strict=True):
-            verify_everywhere(load.sockets, load.blocks)
-            cluster.stop_array(array)
-            assert_identical(legs[array])
-        assert_downgrade_refused(cluster["a"], old)
