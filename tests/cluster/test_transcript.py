@@ -5,11 +5,17 @@ import re
 import pytest
 
 from mdcluster.tools.cli.verb_help import VERB_HELP
-from tests.released import PREVIOUS, ROOT
+from tests import released
+from tests.released import PREVIOUS, ROOT, install
 from tests.transcript.comparison import differences, record
 from tests.transcript.rows import INTENDED, ROWS
 
 pytestmark = pytest.mark.cluster
+
+PLANTED = {
+    "live/monitor.py": ('command.has("retry-on-error")', "True"),
+    "commands/grow.py": ("if lacks_unit and ", "if "),
+}
 
 
 @pytest.mark.extended
@@ -24,8 +30,16 @@ def test_only_intended_differences_from_the_last_release(tmp_path_factory):
 
 
 @pytest.mark.soak
-def test_it_finds_the_two_changes_by_which_0_7_broke_scripts(tmp_path_factory):
-    found = set(differences(*record(tmp_path_factory.mktemp("t"), "aeb0b32d", "a8d0b702")))
+def test_it_finds_two_planted_changes_that_break_scripts(tmp_path_factory, monkeypatch):
+    def install_with_changes(target, *args):
+        python = install(target, *args)
+        for name, (right, wrong) in PLANTED.items() if target.parent.name == "new" else ():
+            file = target / "mdcluster/tools" / name
+            file.write_text(file.read_text().replace(right, wrong))
+        return python
+
+    monkeypatch.setattr(released, "install", install_with_changes)
+    found = set(differences(*record(tmp_path_factory.mktemp("t"), PREVIOUS, PREVIOUS)))
     assert "monitor: Fail: repeated: False -> True" in found
     assert "terminal: --grow r --size=4M: questions: 0 -> 1" in found
 

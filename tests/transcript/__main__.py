@@ -1,4 +1,4 @@
-"""Print how two commits differ in the transcript. Both must be 0.6 or newer."""
+"""Print how two commits differ in the transcript. Both must be 0.9 or newer."""
 
 import argparse
 import sys

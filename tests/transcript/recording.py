@@ -103,8 +103,7 @@ def record_commands(stage, mode):
         def is_known(row):
             return run(*row.split(), "--help")["exit"] == 0
 
-        if is_known("--failover"):
-            stage.add_service_programs()
+        stage.add_service_programs()
         stage.start_all()
         stage.until(lambda: run("--transfer", "a") and stage.writer().name == "a", "a writes")
         stage.until(lambda: run("--cluster", "--test")["exit"] == 0, "the cluster is healthy")

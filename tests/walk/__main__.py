@@ -40,7 +40,7 @@ def topologies(seed, rounds):
     return [names[number % len(names)] for number in range(rounds)]
 
 
-def run(base, seed, seconds, report, by_steps, nodes):
+def run(base, seed, seconds, report, by_steps, kernel):
     begun_s, counts = time.monotonic(), report.counts
     names = topologies(seed, math.ceil(seconds / ROUND_S))
     for number, name in enumerate(names, 1):
@@ -49,15 +49,13 @@ def run(base, seed, seconds, report, by_steps, nodes):
             spent_s = counts["steps"] * STEP_S if by_steps else time.monotonic() - begun_s
             if number < len(names):
                 return spent_s > seconds * number / len(names)
-            met = spent_s > seconds + OVERTIME_S or not quota.shortfall(
-                counts, seconds, nodes.kernel
-            )
+            met = spent_s > seconds + OVERTIME_S or not quota.shortfall(counts, seconds, kernel)
             return spent_s >= seconds and met
 
         folder = base / f"{number}-{name}"
         folder.mkdir()
         report.log(f"=== {folder.name}")
-        with Walk(folder, TOPOLOGIES[name], f"{seed} {number}", report, nodes) as walk:
+        with Walk(folder, TOPOLOGIES[name], f"{seed} {number}", report, kernel) as walk:
             walk.begin()
             while not enough():
                 walk.epoch(enough)
@@ -83,7 +81,7 @@ def print_counts(counts):
 def main():
     given = arguments()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # SIGTERM must stop the daemons too.
-    base, nodes = backend.prepare(given, "walk-")
+    base = backend.make_folder(given, "walk-")
     by_steps = given.steps is not None
     seconds = given.steps * STEP_S if by_steps else given.seconds
     length = f"--steps {given.steps}" if by_steps else f"--seconds {seconds:g}"
@@ -92,7 +90,7 @@ def main():
     print(f"seed {given.seed}, {length}, logs in {base}", flush=True)
     report = Report((base / "walk.log").open("w", buffering=1), given.verbose)
     try:
-        run(base, given.seed, seconds, report, by_steps, nodes)
+        run(base, given.seed, seconds, report, by_steps, given.kernel)
         missing = quota.shortfall(report.counts, seconds, given.kernel)
         code, verdict = (2, f"VOID: {'; '.join(missing)}") if missing else (0, "passed")
     except (Violation, WaitTimeoutError) as error:

@@ -109,10 +109,9 @@ class Nodes(Cluster):
     def lasting_connection_key(self, name):
         """Return the identity of the node's daemon if connections should be kept, or else None."""
 
-    def use_faulty_daemons(self, python=None):
-        """Run `copies/daemon.py`. `python` is the command that runs another release's code."""
-        program = [*python, daemon.__file__] if python else [sys.executable, "-m", daemon.__name__]
-        program += daemon.planted_arguments()
+    def use_faulty_daemons(self):
+        """Run `copies/daemon.py` instead of the plain daemon."""
+        program = [sys.executable, "-m", daemon.__name__, *daemon.planted_arguments()]
         self.has_faulty_daemons = True
         for one in self.daemons.values():
             one.launch = lambda command: fork_server.start([*program, *command[3:]])

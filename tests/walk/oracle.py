@@ -399,9 +399,8 @@ TWO_HOST_WEIGHTS = {
 }
 
 
-def walk(folder, report, steps_max, nodes, hosts):
-    arguments = folder, Topology(hosts), report, nodes.kernel, KERNEL_SETTINGS, nodes.python
-    with GuestNodes(*arguments) as guests:
+def walk(folder, report, steps_max, kernel, hosts):
+    with GuestNodes(folder, Topology(hosts), report, kernel, KERNEL_SETTINGS) as guests:
         oracle, left = Oracle(guests, report), 0
         for number in itertools.count():
             if report.counts["steps"] >= steps_max:
@@ -435,7 +434,7 @@ def main():
         WEIGHTS.update(TWO_HOST_WEIGHTS)
     for step in given.without:
         WEIGHTS.pop(getattr(Oracle, step), None)
-    base, nodes = backend.prepare(given, "oracle-")
+    base = backend.make_folder(given, "oracle-")
     print(f"seed {given.seed}, {given.steps} steps, logs in {base}", flush=True)
     counts, number = Counter(), 0
     while (left := given.steps - counts["steps"] - ARRAY_STEPS * counts["violations"]) > 0:
@@ -444,7 +443,7 @@ def main():
         with (folder / "walk.log").open("w", buffering=1) as log:
             report = Report(log)
             try:
-                walk(folder, report, min(left, BOOT_STEPS), nodes, "ab"[: given.hosts])
+                walk(folder, report, min(left, BOOT_STEPS), given.kernel, "ab"[: given.hosts])
             except (Violation, WaitTimeoutError) as error:
                 report.log(f"VIOLATION {error}")
                 report.count("violations")

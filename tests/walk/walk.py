@@ -32,19 +32,15 @@ FULL_COPIES = (Verb.ADD, Verb.ATTACH, Verb.GROW, Verb.CREATE, Verb.RELEASE)
 
 
 class Walk(ExitStack):
-    def __init__(self, base, topology, seed, report, backend):
+    def __init__(self, base, topology, seed, report, kernel):
         super().__init__()
         self.report, self._seed = report, seed
-        self._is_this_release = not backend.python
-        settings = SETTINGS + (services.install(base) if self._is_this_release else "")
-        if backend.kernel:
-            nodes = GuestNodes(base, topology, report, backend.kernel, settings, backend.python)
+        settings = SETTINGS + services.install(base)
+        if kernel:
+            nodes = GuestNodes(base, topology, report, kernel, settings)
         else:
             nodes = Nodes(base, topology, report, settings)
-            if backend.python:
-                nodes.use_faulty_daemons(backend.python)
-            else:
-                nodes.use_libvirt()
+            nodes.use_libvirt()
         self.nodes = self.enter_context(nodes)
         self.admin = Admin(self.nodes, report)
         rng = self._rng("arrays")
@@ -108,10 +104,10 @@ class Walk(ExitStack):
             settle(self, rng)
         scrub_rng = self._rng(self._epochs, "scrub")
         is_due = scrub_rng.random() < 0.5 or not self.report.counts["interrupted scrubs"]
-        if is_due and self._is_this_release and not enough():
+        if is_due and not enough():
             requested_work.interrupt_a_scrub(self, scrub_rng)
         is_due = rng.random() < 0.25 or not self.report.counts["failover done"]
-        if is_due and self._is_this_release and self._epochs > 1 and not enough():
+        if is_due and self._epochs > 1 and not enough():
             disasters.fail_over(self, rng)
             settle(self, rng)
         if self.nodes.topology == TOPOLOGIES["pair"]:

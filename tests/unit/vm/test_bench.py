@@ -102,9 +102,9 @@ def test_tables_compare_measurements_with_targets() -> None:
     assert [figure.value for figure in machine.table([loops])] == [10.0, 5.0, 2.0]
     cost = {"rss_mib": 46.0} | dict.fromkeys(("writer_percent", "writer_bytes_s"), 1.0)
     cost |= dict.fromkeys(("follower_percent", "follower_bytes_s"), 2.0)
-    cost |= {f"{idle.BASELINE}/{who}_percent": 4.0 for who in ("writer", "follower")}
+    cost |= {f"{idle.BASELINE}/{who}_percent": 1.25 for who in ("writer", "follower")}
     judged = [(line.value, line.verdict == "MISSED") for line in idle.table([cost]) if line.verdict]
-    assert judged == [(46.0, True), (0.25, False), (0.5, True)]
+    assert judged == [(46.0, True), (0.8, False), (1.6, True)]
 
 
 def verdicts(figures: list[Figure]) -> dict[str, tuple[float, str]]:

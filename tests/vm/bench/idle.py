@@ -1,4 +1,4 @@
-"""Benchmark of an idle daemon with one array, compared with the release `BASELINE`."""
+"""Benchmark of an idle daemon with one array, compared with the previous release."""
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -12,8 +12,9 @@ from tests.vm.lab import Guest
 NODES = 3
 SIZE_MIB = 12
 RSS_TARGET_MIB = 45.0
-CPU_TARGET_RATIO = 1 / 3
-BASELINE = "227e223"
+CPU_TARGET_RATIO = 1.2
+"""An idle daemon should cost what it did in the previous release. The rest allows for noise."""
+BASELINE = released.PREVIOUS
 SETTLE_S = 10.0
 IDLE_S = 20.0
 SAMPLE_COMMAND = (
@@ -44,7 +45,7 @@ def measure(run: RunOptions) -> Iterator[Round]:
 
 
 def _start_anew(made: BenchCluster, pythons: Mapping[str, Sequence[str]]) -> None:
-    """Restart all daemons with empty state, as the older release cannot read the new journals."""
+    """Restart all daemons with empty state, as the older release may not read the new journals."""
     made.close_clients()
     made.lab.each(lambda guest: made.stop(guest.name))
     made.lab.each(lambda guest: guest.run("rm -rf /var/lib/mdcluster/*"))

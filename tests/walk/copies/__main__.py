@@ -52,11 +52,11 @@ def weights(earlier):
     ]
 
 
-def walk_round(folder, report, end_s, steps_max, nodes, earlier):
+def walk_round(folder, report, end_s, steps_max, kernel, earlier):
     seed = folder.name
     has_sites = random.Random(f"{seed} sites").random() < 1 / 3
     report.log(f"{has_sites=}")
-    with Rig(folder, report, *nodes, has_sites=has_sites) as rig:
+    with Rig(folder, report, kernel, has_sites=has_sites) as rig:
         steps = Steps(rig, random.Random(seed), random.Random(f"{seed} level").choice(LEVELS))
         steps.start_anew()
         for number in range(min(ROUND_STEPS, steps_max)):
@@ -75,7 +75,7 @@ def walk_round(folder, report, end_s, steps_max, nodes, earlier):
     report.raise_violations()
 
 
-def walk(base, seed, end_s, steps_max, nodes):
+def walk(base, seed, end_s, steps_max, kernel):
     """Walk fresh clusters until `end_s` or `steps_max`. Return the counts and the violations."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # SIGTERM must stop the daemons too.
     counts, violations, number = Counter(), [], 0
@@ -86,7 +86,7 @@ def walk(base, seed, end_s, steps_max, nodes):
         with (folder / "walk.log").open("w", buffering=1) as log:
             report = Report(log)
             try:
-                walk_round(folder, report, end_s, steps_left, nodes, counts)
+                walk_round(folder, report, end_s, steps_left, kernel, counts)
             except (Violation, WaitTimeoutError) as error:
                 report.log(f"VIOLATION {error}")
                 violations.append(f"{folder}: {error}")
@@ -108,7 +108,7 @@ def shortfall(counts, seconds, steps):
 
 def main():
     given = arguments()
-    base, nodes = backend.prepare(given, "copies-")
+    base = backend.make_folder(given, "copies-")
     given.clusters = given.clusters or (1 if given.kernel else 4)
     length = f"{given.seconds:g} s" if given.steps is None else f"{given.steps} steps"
     print(f"seed {given.seed}, {length}, logs in {base}", flush=True)
@@ -123,7 +123,8 @@ def main():
     with ProcessPoolExecutor(given.clusters, multiprocessing.get_context("fork")) as pool:
         seeds = (given.seed + number for number in range(given.clusters))
         results = [
-            one.result() for one in [pool.submit(walk, base, s, *bounds, nodes) for s in seeds]
+            one.result()
+            for one in [pool.submit(walk, base, s, *bounds, given.kernel) for s in seeds]
         ]
     counts = sum((counts for counts, _ in results), Counter())
     print(", ".join(f"{what}: {count}" for what, count in sorted(counts.items())))

@@ -1,4 +1,4 @@
-"""`mdclusterd` with faults injected into its `os` calls, which works with any release.
+"""`mdclusterd` with faults injected into its `os` calls.
 
 * A read fails if it includes a sector that holds `BAD`. A write therefore repairs the sector.
 * While the file `lost-IMAGE` is beside the node's settings, the node cannot reach that image.
@@ -18,7 +18,6 @@
 
 import errno
 import faulthandler
-import importlib
 import os
 import runpy
 import signal
@@ -35,8 +34,7 @@ BLOCK_BYTES = 4096
 SLOW_S = 0.25
 SYNC_READ_BYTES = 256 * 1024
 LATE_S = 1.5
-# The kernel driver starts its blocking calls in the first module, and up to 0.7 in the second.
-DRIVER_MODULES = ("mdcluster.md.kernel.driver.calls", "mdcluster.md.kernel.driver.driver")
+DRIVER_MODULE = "mdcluster.md.kernel.driver.calls"  # It starts all blocking calls of the driver.
 _counting = threading.Lock()
 
 
@@ -60,7 +58,7 @@ def install_late_calls(folder):
 
     async def run(self, key, deadline_ms, call, *more):
         caller = sys._getframe(1)
-        is_driver = caller.f_globals["__name__"] in DRIVER_MODULES
+        is_driver = caller.f_globals["__name__"] == DRIVER_MODULE
         if not (is_driver and counts_down_to_zero(folder / "late")):
             return await real_run(self, key, deadline_ms, call, *more)
         print(f"late: {caller.f_back.f_back.f_code.co_name}, {key}", file=sys.stderr, flush=True)
@@ -84,14 +82,13 @@ def install_failing_saves(folder):
 
 
 def install_thin_luns(folder):
-    luns = sys.modules.get("mdcluster.md.thin.luns")  # Releases before 0.7 lack it.
+    from mdcluster.md.thin import luns  # noqa: PLC0415
 
     def find_thin_lun(*_):
         with suppress(FileNotFoundError):
             return luns.ThinLun(BLOCK_BYTES) if int((folder / "thin").read_text()) else None
 
-    if luns:
-        luns.find_thin_lun = find_thin_lun
+    luns.find_thin_lun = find_thin_lun
 
 
 def wait_if_held(folder, image, offset, size):
@@ -178,19 +175,15 @@ def install(folder):
 
 if __name__ == "__main__":
     from mdcluster.daemon import main
+    from mdcluster.daemon.monitors import cpu_demand
     from mdcluster.md.io import aio
 
     if sys.argv[1] == "--plant":
         runpy.run_path(f"{Path(__file__).parent}/planted/{sys.argv[2]}.py")
         del sys.argv[1:3]
-    # Disable AIO, which would bypass the patched calls. A patched alias would have no effect.
-    if hasattr(aio, "ContextPool"):
-        aio.ContextPool.acquire = lambda _: None
-    else:
-        aio.Contexts.take = lambda _: None
+    aio.ContextPool.acquire = lambda _: None  # AIO would bypass the patched calls.
     install(marks := Path(sys.argv[sys.argv.index("--config") + 1]).parent)
-    with suppress(ImportError):  # Checks would pause for the other clusters' use of the CPU.
-        importlib.import_module("mdcluster.daemon.monitors.cpu_demand").SMALL_HOST_CPUS = 0
+    cpu_demand.SMALL_HOST_CPUS = 0  # Checks would pause for the other clusters' use of the CPU.
     install_late_calls(marks)
     install_failing_saves(marks)
     install_thin_luns(marks)

@@ -14,7 +14,7 @@ def rescue_or_start_anew(steps):
     """Start anew only if no disk has a whole copy of the array."""
     rig = steps.rig
     uuid = rig.detail().uuid
-    copies = [disk for disk in rig.disks if rig.prints_cures and _has_copy(disk, uuid)]
+    copies = [disk for disk in rig.disks if _has_copy(disk, uuid)]
     if not copies:
         return steps.start_anew()
     best = max(copies, key=lambda disk: disk.superblock.events)

@@ -22,7 +22,6 @@ from tests.walk.report import Violation
 from tests.walk.settle import has_leases
 
 POLL_S = 0.05
-FAILOVER_SOURCE = "release/mdcluster/daemon/_failover"
 KERNEL_SETTINGS = "[policy]\npath_retry_ms = 1000\n"
 SITES = "[sites]\neast = ['{0}/d0*', '{0}/d3*']\nwest = ['{0}/d1*']\n"
 """The other disks have no site, so that a disk for any role is at hand."""
@@ -36,19 +35,18 @@ class Rig(ExitStack):
     detection_s = 10.0
     """How long a fault may go unreported. Detection takes 2 to 3 s, and the machine may be slow."""
 
-    def __init__(self, base, report, kernel="", python=None, *, has_sites=False):
-        """Start the daemons. `kernel` and `python` are those of a `Backend`."""
+    def __init__(self, base, report, kernel="", *, has_sites=False):
+        """Start the daemons. `kernel` is "uml", a kernel series, or "" for embedded arrays."""
         super().__init__()
-        self.report, self.prints_cures = report, python is None
+        self.report = report
         settings = self.settings + (SITES.format(base / "images") if has_sites else "")
-        self.has_failover = python is None or (base.parent / FAILOVER_SOURCE).exists()
-        settings += services.install(base) if self.has_failover else ""
+        settings += services.install(base)
         if kernel:
             topology = Topology("ab", witness=True)
-            nodes = GuestNodes(base, topology, report, kernel, KERNEL_SETTINGS + settings, python)
+            nodes = GuestNodes(base, topology, report, kernel, KERNEL_SETTINGS + settings)
         else:
             nodes = Nodes(base, Topology("abc"), report, settings, default_timings=False)
-            nodes.use_faulty_daemons(python)
+            nodes.use_faulty_daemons()
         self.nodes, self._io_s = self.enter_context(nodes), self.io_s * nodes.slowdown
         self.admin = Admin(self.nodes, report)
         images = (nodes.image(f"d{n}", self.image_bytes // MIB) for n in range(self.disk_count))

@@ -147,8 +147,6 @@ class Steps:
         rig.restore_paths()
         if not self.intact():
             return rescue_or_start_anew(self)
-        if not rig.prints_cures:
-            return self._heal_by_the_manual()
         administrator = Administrator(rig, self.new_disk, self.rng)
         if not rig.detail().running:
             start = start_arguments(rig.name, exclusive=self.exclusive)
@@ -156,31 +154,6 @@ class Steps:
         if not (rig.detail().running and administrator.restore_health()):
             return self.start_anew() if self.intact() else rescue_or_start_anew(self)
         return True
-
-    def _heal_by_the_manual(self):
-        rig = self.rig
-        if rig.detail().running and not rig.write(self.node, [0]):
-            self.rig.within(SETTLE_S, self.stop)
-        if not rig.detail().running and not self.start() and not self.start(run=True):
-            return False
-        for node in () if self.exclusive else set(rig.nodes.awake) - set(rig.detail().running):
-            rig.succeeds(node, Verb.ASSEMBLE)
-        for disk in self.members(FAULTY):
-            if not self.succeeds(Verb.READD, device=str(disk.path)):
-                self.succeeds(Verb.REMOVE, device=str(disk.path))
-        self.succeeds(Verb.REMOVE, device="faulty")
-        missing = self.mirrors - len(self.members(IN_SYNC, MemberStateName.RECOVERING))
-        for _ in range(missing):
-            self.add(self.rng.choice(self.non_members()))
-        rig.until("the recovery ends", self._has_recovered, 45)
-        return True
-
-    def _has_recovered(self):
-        if self.wait_for_syncs() or not self.intact():
-            return True
-        if len(listed := self.unreadable_blocks()) >= UNREADABLE_RANGES_MAX // 2:
-            self.rig.write(self.node, listed)
-        return False
 
     # --- application writes ------------------------------------------------------------------
 

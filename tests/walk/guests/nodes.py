@@ -28,13 +28,14 @@ STRETCHED = (
     *("heartbeat", "lease", "election_min", "election_max", "io_lease", "suspect", "evict"),
     *("fence_delay", "probe_deadline", "hold_deadline", "apply_deadline", "prepare_deadline"),
 )
+PYTHON = (sys.executable, "-P")
 
 
 class GuestNodes(Nodes):
     arrays_outlive_daemon = True
 
-    def __init__(self, base, topology, report, kernel, settings=SETTINGS, python=None):
-        """`kernel` is "uml" or a series for QEMU. `python` runs another release's code."""
+    def __init__(self, base, topology, report, kernel, settings=SETTINGS):
+        """`kernel` is "uml" or a series for QEMU."""
         names, is_uml = topology.voters + topology.spectators, kernel == "uml"
         if is_uml:
             os.environ["MDCLUSTER_VM_ACCEL"] = "uml"
@@ -42,7 +43,6 @@ class GuestNodes(Nodes):
         self._is_emulated = self.lab.accelerator == "tcg"
         self.slowdown = 10 if self._is_emulated else 3
         self._guests = dict(zip(names, self.lab.guests, strict=True))
-        self._python = python or [sys.executable, "-P"]
         self._preload = ["env", f"LD_PRELOAD={uml.library_of('uml_vdso.c')}"] if is_uml else []
         self._san, self._devices = San(base / "san"), Devices(report, base.name)
         self._kernel_log = KernelLog(self.lab)
@@ -69,7 +69,7 @@ class GuestNodes(Nodes):
     def _daemon(self, name, _port):
         hooks = self._prepare, self._is_kept_off
         host = Host(name, self.base / name, self._guests[name], self._report, *hooks)
-        host.command = [*self._preload, *self._python, daemon.__file__, *daemon.planted_arguments()]
+        host.command = [*self._preload, *PYTHON, daemon.__file__, *daemon.planted_arguments()]
         host.command += ["--name", name, "--log-format", "json", "--config", "/etc/mdcluster.toml"]
         return host
 
@@ -143,7 +143,7 @@ class GuestNodes(Nodes):
         return await self._devices.connect(self._guests[name], f"/dev/md/{array}")
 
     def run_tool(self, name, words, timeout_s):
-        command = [*self._python, "-m", f"mdcluster.tools.{words[0]}", *words[1:]]
+        command = [*PYTHON, "-m", f"mdcluster.tools.{words[0]}", *words[1:]]
         try:
             ran = self._guests[name].run(command, timeout_s=timeout_s, check=False)
         except GuestDeadError as error:

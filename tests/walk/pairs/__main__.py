@@ -75,7 +75,7 @@ def choose_cases(given):
 
 def options_of(given):
     """Return the options that, together with a case, decide its verdict."""
-    names = "seed", "kernel", "release", "plant"
+    names = "seed", "kernel", "plant"
     return {name: value for name in names if (value := getattr(given, name)) not in ("", None)}
 
 
@@ -91,8 +91,8 @@ def read_verdicts(given):
 class Player:
     """Plays cases on one cluster, and takes a new one after a case that did not end well."""
 
-    def __init__(self, base, nodes, seed):
-        self._base, self._nodes, self._seed = base, nodes, seed
+    def __init__(self, base, kernel, seed):
+        self._base, self._kernel, self._seed = base, kernel, seed
         self._stack, self._rig, self._folder, self._played = ExitStack(), None, None, 0
 
     def close(self):
@@ -105,7 +105,7 @@ class Player:
         self.close()
         self._folder, self._played = Path(tempfile.mkdtemp(prefix="", dir=self._base)), 0
         log = self._stack.enter_context((self._folder / "walk.log").open("w", buffering=1))
-        self._rig = self._stack.enter_context(HoldingRig(self._folder, Report(log), *self._nodes))
+        self._rig = self._stack.enter_context(HoldingRig(self._folder, Report(log), self._kernel))
 
     def play(self, case):
         """Return the verdict, and what was seen."""
@@ -192,13 +192,13 @@ def main():
     os.environ["MDCLUSTER_WALK_PLANT"] = given.plant
     # The clusters keep the machine busy, and longer leases also need fewer heartbeats.
     os.environ.setdefault(timings.STRETCH_ENV_VAR, str(timings.BUSY_STRETCH))
-    base, nodes = backend.prepare(given, "pairs-")
+    base = backend.make_folder(given, "pairs-")
     given.results = given.results or base / "results.jsonl"
     cases, known = given.case or choose_cases(given), read_verdicts(given)
     left = [case for case in cases if known.get(str(case)) not in GOOD]
     left.sort(key=lambda case: str(case) in known)  # Earlier failures must not use up the time.
     print(f"seed {given.seed}, {len(left)} of {len(cases)} cases, logs in {base}", flush=True)
-    run_side_by_side(given, Player(base, nodes, given.seed), left)
+    run_side_by_side(given, Player(base, given.kernel, given.seed), left)
     known = read_verdicts(given)
     verdicts = {case: known.get(str(case)) for case in cases}
     counts = Counter(verdict or "not run" for verdict in verdicts.values())

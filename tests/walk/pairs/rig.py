@@ -38,8 +38,8 @@ class HoldingRig(Rig):
     io_s = 2 * TIMEOUT_S  # A write that was given up could land after a later one.
     detection_s = 20.0
 
-    def __init__(self, base, report, kernel="", python=None):
-        super().__init__(base, report, kernel, python)
+    def __init__(self, base, report, kernel=""):
+        super().__init__(base, report, kernel)
         images = [self.nodes.image(f"s{n}", self.image_bytes // MIB) for n in range(4)]
         self.nodes.on_image_moved(images[0], images[0])  # The guests look for new disks.
         self.clones = [Disk(image, None) for image in images]  # They count as nobody's copy.

@@ -11,7 +11,7 @@ def cure_while_paused(steps):
     """The cure for a failed member works in a paused array."""
     rig = steps.rig
     members = sound_members(steps)
-    if not (rig.prints_cures and members and steps.succeeds(Verb.PAUSE)):
+    if not (members and steps.succeeds(Verb.PAUSE)):
         return False
     if steps.succeeds(Verb.FAIL, device=str(steps.rng.choice(members).path)):
 

@@ -12,7 +12,7 @@ SNAPSHOT = "snap"
 def _split(steps):
     """Assemble a new snapshot on one node. Return its disk and that node, or None."""
     rig, members = steps.rig, sound_members(steps)
-    if not (members and rig.prints_cures):
+    if not members:
         return None
     disk, node = steps.rng.choice(members), steps.rng.choice(rig.nodes.awake)
     if not steps.succeeds(Verb.SPLIT, name=SNAPSHOT, device=str(disk.path), force=True):

@@ -9,7 +9,7 @@ from tests.walk.failover import Episode
 
 def fail_over(steps):
     rig = steps.rig
-    if not rig.has_failover or rig.lost_paths or not sound_members(steps):
+    if rig.lost_paths or not sound_members(steps):
         return False
 
     def use(node):

@@ -37,7 +37,7 @@ def lose_source_after_re_add(steps):
 
 
 def _source_and_old_copy(steps):
-    if not (steps.rig.prints_cures and steps.heal() is not False and steps.wait_for_syncs()):
+    if not (steps.heal() is not False and steps.wait_for_syncs()):
         return None
     disks = steps.members(MemberStateName.IN_SYNC)
     if len(disks) < 2 or disks != steps.intact():
