@@ -12,7 +12,7 @@ from packaging.version import Version
 
 from mdcluster.config import keystore
 from mdcluster.config.identity import render_identity
-from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.md.kernel.device.takeover_file import TakeoverFile, write_takeover_file
 from mdcluster.members import leave_records, nonce_format
 from mdcluster.metadata import cluster_area
@@ -85,6 +85,7 @@ def test_the_version_is_newer_than_every_other():
 
 def test_the_changelog_and_the_manual_have_the_version():
     assert re.search(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.M)[1] == VERSION
-    series = re.escape(VERSION.rpartition(".")[0])
     manual = (ROOT / "docs/guide/UPGRADE.md").read_text()
-    assert re.search(rf"^\| [^|]*{series} \| 2 to {MAX_FEATURE_LEVEL} \|$", manual, re.M)
+    levels = f"level {MAX_FEATURE_LEVEL}, and connects to daemons from level {FLOOR_FEATURE_LEVEL}."
+    assert f"mdcluster {VERSION.rpartition('.')[0]} has feature {levels}" in manual
+    assert f"mdcluster-{VERSION}-py3-none-any.whl" in manual
