@@ -27,6 +27,15 @@ def marked(*in_ci):
     return [pytest.param(x, marks=mark.extended if x in in_ci else mark.soak) for x in RELEASES]
 
 
+def build_package(target, commit):
+    """Build a release's Debian package below `target`, and return its path."""
+    target.mkdir()
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit])
+    subprocess.run(["tar", "-xC", target, "--exclude=tests"], input=archive, check=True)
+    subprocess.run([target / "debian/build-package", target / "dist"], check=True)
+    return next(target.glob("dist/*.deb"))
+
+
 def install(target, commit, version=None):
     """Install a release in `target` as its wheel would. Return a Python command that uses it."""
     command = ["git", "-C", ROOT, "archive", commit, "mdcluster", "daemon", "tools"]

@@ -66,7 +66,7 @@ AREAS = {
     ),
     "upgrade": Area(
         "upgrade upgrade_failover",
-        "test_upgrade.py::test_rolling_upgrade_under_a_mounted_array[6.12-4af4c283]",
+        "test_upgrade.py::test_rolling_upgrade_under_a_mounted_array[6.12]",
     ),
     "neighbours": Area(
         "ocfs2 on_top pacemaker libvirt machines guests",

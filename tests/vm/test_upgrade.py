@@ -1,13 +1,14 @@
-"""Rolling upgrades from earlier releases under a mounted kernel array."""
+"""Upgrades under kernel arrays: from the previous release node by node, from others at once."""
 
 import shlex
-import time
+from uuid import uuid4
 
 import pytest
 import tomlkit
 
 from mdcluster.control.verbs import NodeArgs, Verb
-from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.witness.initialize import initialize
 from tests import released
 from tests.blocks import scattered_blocks
 from tests.cluster.support.images import assert_identical, fill_with_noise
@@ -16,9 +17,10 @@ from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.load import Load
 from tests.vm.lab import Disk, FenceMode
 
-LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 5))}
+LAB = {"nodes": 3, "disks": (*(Disk(f"d{n}", 24) for n in range(1, 5)), Disk("quorum", 256))}
+WITNESS = '[quorum]\ndisk = "/dev/mapper/quorum"\n'
 SLOW = "[resync]\nspeed_max_kib = 32\nwindow_min_kib = 64\nwindow_max_kib = 64\n"
-# The previous release's defaults are too short for emulated guests.
+# The defaults of early releases are too short for emulated guests.
 TIMING = {
     "heartbeat_ms": 700,
     "lease_ms": 4500,
@@ -29,6 +31,8 @@ TIMING = {
     "evict_ms": 120000,  # Under load, an emulated daemon can need 80 s to start.
     **{f"{name}_deadline_ms": 130000 for name in ("apply", "prepare", "probe", "hold")},
 }
+MEMBERS = {"files": ("d3", "d4"), "data": ("d1", "d2")}
+CHECK = "python -I mdcluster/upgrade_check.py"
 FILES = """
 n=0; while [ ! -e /run/enough ]; do
   n=$((n + 1)); seq $n 500 | dd of=/mnt/$n conv=fsync status=none || exit 1
@@ -56,9 +60,15 @@ def hold_level(guest, level):
     guest.write_text("/etc/mdcluster.toml", tomlkit.dumps(settings))
 
 
+def lift_speed_limit(guest):
+    settings = guest.read_text("/etc/mdcluster.toml")
+    guest.write_text("/etc/mdcluster.toml", settings.replace(SLOW, ""))
+    guest.run("mdcadm --reload", timeout_s=TIMEOUT_S)
+
+
 @pytest.mark.kernel("6.12")
-@pytest.mark.parametrize("commit", ["bb6213a", "fc30869", "aeb0b32d", "a8d0b702", "4af4c283"])
-def test_rolling_upgrade_under_a_mounted_array(lab, commit):  # noqa: PLR0915
+def test_rolling_upgrade_under_a_mounted_array(lab):  # noqa: PLR0915
+    commit = released.PREVIOUS
     version, level = released.RELEASES[commit]
     cluster, first = VmCluster(lab, SLOW), lab["node1"]
     old = {g.name: released.install(g.machine.folder / commit, commit) for g in lab.guests}
@@ -105,26 +115,19 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):  # noqa: PLR0915
     with Load(lab.guests, blocks, "/persist/known", "/dev/md/data", 400) as load:
         load.progress()
         install("node1", ["python"], writer="node3")
-        assert bool(gates.gate_names(first)) == (level >= 5), "only level 5 can take gates over"
         install("node1", old["node1"], writer="node1")
         install("node1", ["python"], writer="node1")
         install("node2", ["python"], writer="node1")
-        if level > FIRST_FEATURE_LEVEL:
-            install("node3", ["python"], writer="node2", hold=True)
-            assert cluster.status("node2").feature_level == level
-            install("node3", old["node3"], writer="node3")
+        install("node3", ["python"], writer="node2", hold=True)
+        assert cluster.status("node2").feature_level == level
+        install("node3", old["node3"], writer="node3")
         install("node3", ["python"], writer="node3")
         cluster.until(
             lambda: cluster.status("node1").feature_level == MAX_FEATURE_LEVEL, "the level rises"
         )
         assert cluster.detail().sync is not None
         assert "degraded" in old_mdcadm("--detail /dev/md/files")
-        lab.each(
-            lambda guest: guest.write_text(
-                "/etc/mdcluster.toml", guest.read_text("/etc/mdcluster.toml").replace(SLOW, "")
-            )
-        )
-        lab.each(lambda guest: guest.run("mdcadm --reload", timeout_s=TIMEOUT_S))
+        lab.each(lift_speed_limit)
         cluster.until_in_sync()
     assert load.verify(legs)
     first.run("touch /run/enough")
@@ -134,50 +137,89 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):  # noqa: PLR0915
 
 
 @pytest.mark.kernel("6.12")
-def test_running_arrays_get_error_gates_without_a_resync(lab):
-    """Upgrade from the last release without error gates, with a mounted raid1 and a busy raid10."""
-    arrays = {"files": ("d3", "d4"), "data": ("d1", "d2")}
-    cluster, first = VmCluster(lab, ""), lab["node1"]
-    lab.fence.mode = FenceMode.FAILS
-    for guest in lab.guests:
-        old = released.install(guest.machine.folder / "ungated", "227e223")
-        cluster.command = [*old, "-m", "mdcluster.daemon.main"]
-        cluster.configure(guest, timing=TIMING)
-        cluster.start(guest.name)
-    cluster.create("files", *arrays["files"], options="--assume-clean")
-    cluster.create("data", *arrays["data"], level=10, options="--assume-clean --chunk=64")
-    assert not any(lab.each(gates.gate_names))
+@pytest.mark.parametrize(
+    ("commit", "witness"), [("bb6213a", False), ("4af4c283", False), ("4af4c283", True)]
+)
+def test_all_daemons_die_in_a_resync_and_one_node_is_upgraded_late(lab, commit, witness):
+    """The new daemons take over the old ones' arrays, and fence the host that has no daemon."""
+    version, level = released.RELEASES[commit]
+    if witness:
+        lab = lab.without("node3")
+        initialize(str(lab.image("quorum")))
+    cluster, (*early, late) = VmCluster(lab, SLOW + WITNESS * witness), lab.guests
+    first, names = early[0], [guest.name for guest in early]
+    start_old_cluster(cluster, commit)
+    assert cluster.status(first.name).version == version
     first.run("mke2fs -qt ext4 /dev/md/files && mount /dev/md/files /mnt", timeout_s=TIMEOUT_S)
     files = first.spawn("files", ["sh", "-c", FILES])
-    blocks = scattered_blocks(150, cluster.detail().array_sectors // 8, 3, seed=1)
+    blocks = scattered_blocks(150, cluster.detail().array_sectors // 8, len(lab.guests), seed=1)
 
-    def all_gated():
-        return all(gates.is_gated(g, arrays[array], array) for g in lab.guests for array in arrays)
-
-    cluster.command = ["mdclusterd"]
     with Load(lab.guests, blocks, "/persist/known", "/dev/md/data", 400) as load:
         load.progress()
-        for guest in lab.guests:
-            assert cluster.stop(guest.name) == 0
-            cluster.start(guest.name)
-            cluster.writer()
-            for array in arrays:
-                cluster.until_running(array, *cluster.daemons)
-            # A restarted node withholds its vote for this long (see `UPGRADE.md`).
-            time.sleep(TIMING["election_min_ms"] / 1000)
-            load.progress()
-        cluster.until(all_gated, "every member has a gate on every node")
+        cluster.until_synced_to(128)
+        assert "mdclusterd is running" in first.run(CHECK, check=False).err
+        for end in (cluster.freeze, cluster.kill):  # No daemon may react to another's death.
+            lab.each(lambda guest, end=end: end(guest.name))
+        assert "this host still runs md_data, md_files" in first.run(CHECK, check=False).err
+
+        cluster.command = ["mdclusterd"]
+        cluster.forget_node(late.name)
+        load.forget_node(late.name)
+        cluster.start(*names)
+        late.wait_dead(TIMEOUT_S)
+        for array in ("files", "data"):
+            cluster.until_running(array, *names)
+        load.progress()
+        assert cluster.detail().sync is not None
+        for guest in early:
+            lift_speed_limit(guest)
+        cluster.until_in_sync("files")
+        cluster.change(Verb.READD, "d4", "files")
+        for array in ("files", "data"):
+            cluster.until_in_sync(array)
+        assert {cluster.status(name).feature_level for name in names} == {level}
+
+        cluster.boot_and_start(late.name)
+        cluster.until(
+            lambda: (
+                {cluster.status(n).feature_level for n in cluster.daemons} == {MAX_FEATURE_LEVEL}
+            ),
+            "the level rises",
+        )
+        cluster.until_running("data", *cluster.daemons)
+        load.start(late)
+        for array, disks in MEMBERS.items():
+            cluster.until(
+                lambda a=array, d=disks: all(gates.is_gated(g, d, a) for g in lab.guests), "gates"
+            )
         load.progress()
     first.run("touch /run/enough")
     assert files.wait(TIMEOUT_S) == 0
     first.run(VERIFY, timeout_s=TIMEOUT_S)
     first.run("umount /mnt")
-
-    assert load.verify([cluster.image(disk) for disk in arrays["data"]])
-    assert_identical(cluster.image(disk) for disk in arrays["files"])
-    for array, disks in arrays.items():
+    for array, disks in MEMBERS.items():
         assert cluster.members(array) == dict.fromkeys(disks, "in_sync")
-        assert cluster.detail(array).sync is None
-    for event in ("sync_started", "member_failed"):
-        assert not any(cluster.events(name, event) for name in cluster.daemons), cluster.logs(200)
-    assert [asked for asked in lab.fence.requests if asked.action == "off"] == [], cluster.logs(200)
+    assert load.verify(map(cluster.image, MEMBERS["data"]))
+    assert_identical(map(cluster.image, MEMBERS["files"]))
+    assert {asked.target for asked in lab.fence.requests if asked.action == "off"} == {late.name}
+
+
+def start_old_cluster(cluster, commit):
+    """Start a release's daemons, with a degraded raid1 and a raid10 that resyncs slowly."""
+    for guest in cluster.lab.guests:
+        python = released.install(guest.machine.folder / f"{commit}-{uuid4()}", commit)
+        cluster.command = [*python, "-m", "mdcluster.daemon.main"]
+        cluster.configure(guest, timing=TIMING)
+        cluster.start(guest.name)
+    cluster.writer()
+    for disk in MEMBERS["data"]:
+        fill_with_noise(cluster.image(disk), 1)
+    for words in (
+        "-CR /dev/md/files -l1 -n2 --assume-clean d3 d4",
+        "/dev/md/files --fail d4",
+        "-CR /dev/md/data -l10 -n2 --chunk=64 d1 d2",
+    ):
+        command = f"{shlex.join(python)} -m mdcluster.tools.mdcadm {words}"
+        guest.run(command, timeout_s=TIMEOUT_S, cwd="/dev/mapper")
+    for array in MEMBERS:
+        cluster.until_running(array, *cluster.daemons)

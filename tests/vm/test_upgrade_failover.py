@@ -1,89 +1,135 @@
-"""A rolling upgrade of two installed hosts, whose package is replaced under a running failover."""
+"""Two installed hosts, whose Debian package is upgraded step by step under a running failover."""
 
-import shutil
-import subprocess
-import sysconfig
+from itertools import pairwise
 
 import pytest
 
-from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.version import VERSION
 from tests import released
 from tests.vm.cluster import database
 from tests.vm.cluster.installed import FileLoad, InstalledCluster, installed_lab_args
-from tests.vm.cluster.recipes import shell
-from tests.vm.lab.boot import CHECKOUT
+from tests.vm.cluster.packaged import shell_with_package as shell
+from tests.vm.cluster.recipes import code_blocks
 
 LAB = installed_lab_args(64) | {"append": database.LAB["append"]}
-COMMIT = "4af4c283"
-UNIT = "[Service]\nExecStart=sh -c 'cd /srv/data; exec sleep infinity'\n"
+*_, OLDER, PREVIOUS = released.RELEASES
+UNIT = """[Service]
+WorkingDirectory=/srv/data
+ExecStart=sh -ec 'while sleep 0.2; do cat /proc/uptime >>beats; sync beats; done'
+"""
 ADDRESS = f"{database.ADDRESS}/24"
 HAND_OVER = f"mdcadm --failover data --mount=/srv/data --unit=app --address={ADDRESS}"
-SITE = sysconfig.get_path("purelib")
-# A package in site-packages goes before the checkout. Each guest changes only its own overlay.
-INSTALL_OLD = f"cd {SITE}; mv mdcluster-*.dist-info /var/tmp/; cp -a {{folder}}/mdcluster* ."
-UPGRADE = f"""
-cd {SITE}; cp -aL {CHECKOUT}/mdcluster new; cp -aL {CHECKOUT}/daemon {CHECKOUT}/tools new/
-mv mdcluster old; mv new mdcluster; rm -r old mdcluster-*.dist-info; mv /var/tmp/*.dist-info .
-cd /; mdclusterd --check
-systemctl daemon-reload
-systemctl restart mdclusterd
+INSTALL = "dpkg --force-confold -i /tmp/mdcluster.deb"
+# At every boot, the lab links `/etc/mdcluster.toml` to `/persist`.
+FIRST_INSTALL = f"""
+rm -f /etc/mdcluster.toml /var/lib/man-db/auto-update; {INSTALL}
+ln -sf /persist/etc/mdcluster.toml /etc/
 """
-PROCESS = "systemctl show --value --property=MainPID app"
+FILES = "dpkg -L mdcluster | xargs -d '\\n' ls -dil"
+STALE_FILES = """
+dpkg -L mdcluster | sort >/tmp/owned
+find /usr/lib/python3/dist-packages/mdcluster ! -name '*.pyc' ! -name __pycache__ | sort |
+    comm -23 - /tmp/owned
+"""
 
 
-def install_release(guest):
-    """The host files are links into the rest of the source tree, which a wheel resolves."""
-    folder, tree = guest.machine.folder / COMMIT, guest.machine.folder / "tree"
-    released.install(folder, COMMIT)
-    tree.mkdir()
-    archive = subprocess.check_output(["git", "-C", released.ROOT, "archive", COMMIT])
-    subprocess.run(["tar", "-xC", tree, "--exclude=tests"], input=archive, check=True)
-    shutil.rmtree(folder / "mdcluster/share")
-    shutil.copytree(tree / "mdcluster/share", folder / "mdcluster/share")
-    shell(guest, INSTALL_OLD.format(folder=folder))
+def main_pid(guest, unit):
+    return int(guest.run(f"systemctl show --value --property=MainPID {unit}").out)
 
 
 def until_runs_on(hosts, guest):
     def runs():
-        group = hosts.detail().failover
-        return (group.state, group.owner) == ("running", guest.name)
+        failover = hosts.detail().failover
+        return (failover.state, failover.owner) == ("running", guest.name)
 
     hosts.until(runs, f"it runs on {guest.name}")
     shell(guest, f"systemctl is-active app; mountpoint /srv/data; ip address | grep {ADDRESS}")
 
 
+def until_level(hosts, level):
+    hosts.until(lambda: {hosts.status(n).feature_level for n in hosts.daemons} == {level}, "level")
+
+
+def deliver(lab, package):
+    lab.each(lambda guest: guest.write_bytes("/tmp/mdcluster.deb", package.read_bytes()))
+
+
+def follow_the_manual(hosts, guest, first_step=0):
+    blocks = code_blocks("UPGRADE.md", "Steps", {"apt install ./mdcluster_*_all.deb": INSTALL})
+    for _, commands in blocks[first_step:]:
+        shell(guest, commands)
+    hosts.until_all_vote()
+
+
+def assert_refused(guest):
+    files = shell(guest, f"{FILES} | grep '\\.py$' | md5sum")
+    assert "cannot upgrade: mdclusterd is running" in shell(guest, INSTALL, code=1)
+    assert shell(guest, f"{FILES} | grep '\\.py$' | md5sum") == files
+    shell(guest, "dpkg-query -Wf '${Status}' mdcluster | grep 'ok installed'; mdcadm --cluster")
+
+
+def print_longest_pause(guest):
+    beats = [float(line.split()[0]) for line in guest.run("cat /srv/data/beats").lines]
+    print(f"PAUSE on {guest.name}: {max(b - a for a, b in pairwise(beats)):.1f} s")
+
+
 @pytest.mark.kernel("6.12")
-def test_the_services_run_through_an_upgrade_and_then_move(lab):
+def test_the_services_run_through_an_upgrade_and_then_move(package, tmp_path, lab):
+    older, previous = (released.build_package(tmp_path / x, x) for x in (OLDER, PREVIOUS))
     hosts, (owner, standby) = InstalledCluster(lab), lab.guests
-    version, level = released.RELEASES[COMMIT]
+    deliver(lab, older)
     for guest in lab.guests:
-        install_release(guest)
+        shell(guest, FIRST_INSTALL)
         guest.write_text("/etc/systemd/system/app.service", UNIT)
-    hosts.install()
+    hosts.install(host_files="")
+    hosts.each("systemctl enable --now mdcluster-monitor")
     shell(owner, database.MAKE_FILE_SYSTEM + HAND_OVER)
     until_runs_on(hosts, owner)
-    hosts.make_writer(owner)
-    process, load = owner.run(PROCESS).out, FileLoad(hosts, owner)
+    process, load = main_pid(owner, "app"), FileLoad(hosts, owner)
 
+    deliver(lab, package)
+    assert_refused(owner)
+    deliver(lab, previous)
     for guest in (standby, owner):
-        status = hosts.status(guest.name)
-        assert (status.version, status.feature_level) == (version, level)
-        shell(guest, UPGRADE)
-        hosts.until_all_vote()
-        assert hosts.status(guest.name).version == VERSION
+        follow_the_manual(hosts, guest)
         load.progress()
-    hosts.until(lambda: hosts.status(owner.name).feature_level == MAX_FEATURE_LEVEL, "it rises")
-    load.stop()
-    assert owner.run(PROCESS).out == process
-    assert not hosts.detail().failover.failures and not hosts.fenced()
-    hosts.wait_for(owner, "mdcadm --what-if | grep 'moves to node2'")
+    until_level(hosts, FLOOR_FEATURE_LEVEL)
+    assert {hosts.status(n).version for n in hosts.daemons} == {released.RELEASES[PREVIOUS][0]}
 
+    hosts.make_writer(owner)
+    agent = main_pid(owner, "mdcluster-failover")
+    deliver(lab, package)
+    shell(owner, ": >/srv/data/beats")
+    follow_the_manual(hosts, owner)
+    hosts.until(lambda: main_pid(owner, "mdcluster-failover") not in (0, agent), "a new agent")
+    until_runs_on(hosts, owner)
+    load.stop()
+    print_longest_pause(owner)
+    assert hosts.status(owner.name).version == VERSION
+    assert main_pid(owner, "app") == process
+    assert not shell(owner, STALE_FILES)
+
+    # Between the installation and the restart, the old daemon takes over with a new agent.
+    shell(standby, INSTALL)
+    if agent := main_pid(standby, "mdcluster-failover"):
+        shell(standby, f"kill -KILL {agent}")
     shell(owner, f"mdcadm --failover-move data {standby.name}")
     until_runs_on(hosts, standby)
     load.verify(standby)
-    load = FileLoad(hosts, standby)
+    process, load = main_pid(standby, "app"), FileLoad(hosts, standby)
+    shell(standby, ": >/srv/data/beats")
+    follow_the_manual(hosts, standby, first_step=1)
+    until_level(hosts, MAX_FEATURE_LEVEL)
     load.progress()
+    print_longest_pause(standby)
+    assert hosts.status(standby.name).version == VERSION
+    assert main_pid(standby, "app") == process
+    assert not hosts.detail().failover.failures and not hosts.fenced()
+    for guest in lab.guests:
+        assert "Traceback" not in guest.run("journalctl --no-pager -u 'mdcluster*'").out
+
+    hosts.wait_for(standby, f"mdcadm --what-if | grep 'moves to {owner.name}'")
     standby.power_cut()
     until_runs_on(hosts, owner)
     load.verify(owner)

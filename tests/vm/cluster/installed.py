@@ -12,9 +12,11 @@ from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.lab import Disk, LabError
 from tests.vm.lab.boot import CHECKOUT
 
-INSTALL = f"""
+HOST_FILES = """
 python -m mdcluster.hostfiles install >/dev/null
 ln -s /usr/local/share/mdcluster /usr/share/
+"""
+INSTALL = f"""
 ln -s {FENCE_AGENT} /usr/sbin/
 cd /etc/systemd/system; mkdir mdclusterd.service.d
 printf '[Service]\\nBindReadOnlyPaths={CHECKOUT}\\n' >mdclusterd.service.d/lab.conf
@@ -58,11 +60,12 @@ class InstalledCluster(VmCluster):
         )
         self.daemons = dict.fromkeys(guest.name for guest in lab.guests)
 
-    def install(self):
+    def install(self, host_files=HOST_FILES):
+        """Configure and start the daemons. `host_files` is the script that installs the units."""
         initialize(str(self.image("quorum")))
         for guest in self.lab.guests:
             self.configure(guest, timing=self.timing)
-        self.each(SOFTDOG * bool(self._watchdog_ms) + INSTALL)
+        self.each(SOFTDOG * bool(self._watchdog_ms) + host_files + INSTALL)
         self.until_all_vote()
 
     def each(self, command):
