@@ -210,7 +210,13 @@ async def start_effect_handlers(
 
     deadline_ms = node.env.timing.probe_deadline_ms
     watch = HeaderPoller(
-        core.ownership, driver, disks.registry, deadline_ms, sampler, writers_arrays
+        core.ownership,
+        driver,
+        disks.registry,
+        deadline_ms,
+        sampler,
+        writers_arrays,
+        snapshots.expected_metadata,
     )
     executor = Executor(
         driver,
@@ -223,7 +229,6 @@ async def start_effect_handlers(
         reservations=reservations,
         header_poller=watch,
         saver_for_repair=lambda array: saved.saver_for_sync(lambda: disks.access.state(array)),
-        expected_metadata=snapshots.expected_metadata,
         may_skip_blank=lambda: live.settings.resync.skip_blank,
     )
     owned.push_async_callback(runtime.close)

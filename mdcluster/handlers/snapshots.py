@@ -20,7 +20,7 @@ from mdcluster.core.rules.snapshots import snapshot_array
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.md.driver import Driver
-from mdcluster.md.plan import Start, run_steps
+from mdcluster.md.plan import Start, no_hook, run_steps
 from mdcluster.md.results import ArrayBusyError
 from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.requests.names import find_snapshot
@@ -138,7 +138,7 @@ class LocalSnapshots:
                 )
                 paths = ((snapshot.device, await self._find_member_path(array)),)
                 try:
-                    await run_steps(driver, (Start(array, paths, -1, read_only=True),))
+                    await run_steps(driver, (Start(array, paths, -1, read_only=True),), no_hook)
                 except EXPECTED_ERRORS as error:
                     hint = Hint("try again, or cancel with ", mdcadm("--stop", array.name))
                     raise RequestError(Refusal(Code.FAILED, str(error), hint)) from None

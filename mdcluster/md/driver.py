@@ -47,15 +47,13 @@ class BitsOnlyOnTargetsError(DriverError):
 class Listener(Protocol):
     """Callbacks that the driver makes, always on the event loop's thread."""
 
-    def member_failed(
-        self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind = FailureKind.NONE
-    ) -> None:
+    def member_failed(self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind) -> None:
         """Report an I/O error on a member. The report is repeated if its `kind` changes later.
 
         Failed writes stay blocked, unless `kind` says that md may have completed some of them.
         """
 
-    def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
+    def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None) -> None:
         """Report sectors to repair, after a read error or a write to a sector that held poison.
 
         `device` is set if md has failed that member for the error; `member_failed` then follows.

@@ -32,8 +32,8 @@ class OpenedDriver:
 def open_driver(
     settings: Settings,
     gate_check: GateCheck,
-    is_only_daemon: Callable[[], bool] = lambda: True,
-    before_write: Callable[[str, DiskIdentity], None] | None = None,
+    is_only_daemon: Callable[[], bool],
+    before_write: Callable[[str, DiskIdentity], None],
 ) -> OpenedDriver:
     """Create the configured driver, without starting or taking over any array.
 

@@ -336,13 +336,11 @@ BeforeRunHook = Callable[[ArrayId], Awaitable[None]]
 """A hook that sets the suspended range and read policy of an assembled array before it runs."""
 
 
-async def _no_hook(_: ArrayId) -> None:
-    """Do nothing."""
+async def no_hook(_: ArrayId) -> None:
+    """The `BeforeRunHook` of an array that has no suspended range or read policy to restore."""
 
 
-async def run_steps(
-    driver: Driver, steps: tuple[Step, ...], before_run: BeforeRunHook = _no_hook
-) -> None:
+async def run_steps(driver: Driver, steps: tuple[Step, ...], before_run: BeforeRunHook) -> None:
     """Make the planned driver calls. After an error, a new plan contains the remaining calls.
 
     Stopping is forced even if the array is in use, as other nodes do not wait for a committed stop.

@@ -18,12 +18,12 @@ class Scrub:
 
     def __init__(
         self,
-        policy: RepairPolicy | None = None,
-        save: SaveOverwritten | None = None,
-        copies: Copies | None = None,
-        maps: MapPolicy | None = None,
+        policy: RepairPolicy | None,
+        save: SaveOverwritten | None,
+        copies: Copies | None,
+        maps: MapPolicy,
     ) -> None:
-        self.maps = maps or MapPolicy()
+        self.maps = maps
         self.policy = policy or RepairPolicy()
         self.save_loss: SaveOverwritten = save or (lambda *_: None)
         self.former_members: set[DeviceId] = set()  # targets that have shown the array's data

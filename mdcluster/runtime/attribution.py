@@ -44,7 +44,7 @@ def verified_proposal_id(proposal: str, caller: Caller, is_known: Callable[[str]
     return proposal if genuine and not is_known(substitute) else substitute
 
 
-def request_fields(verb: Verb, args: ChangeArgs, caller: Caller | None = None) -> EventFields:
+def request_fields(verb: Verb, args: ChangeArgs, caller: Caller | None) -> EventFields:
     """Return the event fields for a request: the change, its options, its subject and user."""
     steps = args.steps if isinstance(args, ManageArgs) else ()
     found: EventFields = {

@@ -36,7 +36,7 @@ class ChangeReporter:
         known: Iterable[Entry],
         names: Callable[[], DisplayNames],
         names_by_boot_id: Callable[[], Mapping[str, str]],
-        on_array_change: Callable[[ArrayState, ArrayState, Requesters], None] = lambda *_: None,
+        on_array_change: Callable[[ArrayState, ArrayState, Requesters], None],
     ) -> None:
         """`on_array_change` gets the old state, the new state and the requesters."""
         self._on_array_change = on_array_change

@@ -43,7 +43,7 @@ class HealthSampler:
         self,
         array: ArrayId,
         probes: Mapping[DeviceId, SuperblockProbe],
-        evidence: Mapping[DeviceId, Evidence] | None = None,
+        evidence: Mapping[DeviceId, Evidence],
     ) -> None:
         if (state := self._state_of(array)) is None:
             return
@@ -53,7 +53,7 @@ class HealthSampler:
         one = self._arrays[array] = self._arrays.get(array) or ArrayMeasurements()
         one.sample(state, probes, activity, boottime_ms())
         has_dropped_all = activity is not None and not self._driver.in_use_by(array)
-        one.note_evidence(evidence or {}, has_dropped_all)
+        one.note_evidence(evidence, has_dropped_all)
         self._arrays_with_problems.pop(array, None)
         if one.has_problems:
             self._arrays_with_problems[array] = one

@@ -25,7 +25,6 @@ from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.watchdog.device import NoWatchdog
 from mdcluster.runtime import observe
 from mdcluster.runtime.effect_queue import EffectQueue, Journal
 from mdcluster.runtime.inbox import Inbox
@@ -79,11 +78,11 @@ class Runtime:
         gate: WriteGate,
         journal: Journal,
         *,
+        watchdog: WatchdogFeeder,
         retry_min_ms: int = 50,
         retry_max_ms: int = 2000,
         write_deadline_ms: int = 10_000,
         stall_threshold_ms: int = 400,
-        watchdog: WatchdogFeeder | None = None,
         clock_ms: Callable[[], int] = boottime_ms,
         cluster_uuid: str = "",
     ) -> None:
@@ -92,7 +91,7 @@ class Runtime:
         self.me = me
         self.core = core
         self.gate = gate
-        self._watchdog = watchdog or NoWatchdog()
+        self._watchdog = watchdog
         self.ended = asyncio.Event()
         self.fault: BaseException | None = None
         self.steps = 0

@@ -74,7 +74,7 @@ class EventLogger:
     is logged once per `REPEAT_INTERVAL_S`, with a count of those omitted. An array keeps its UUID,
     and gets the name that `array_name` returns for it."""
 
-    def __init__(self, array_name: Callable[[str], str | None] = lambda _: None) -> None:
+    def __init__(self, array_name: Callable[[str], str | None]) -> None:
         self._array_name = array_name
         self._names: dict[str, str] = {}
         self._recent_events: OrderedDict[tuple[object, ...], tuple[float, int]] = OrderedDict()

@@ -13,6 +13,7 @@ from mdcluster.core.events import (
     Event,
 )
 from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.fence.watchdog.device import NoWatchdog
 from mdcluster.runtime.journal.store import Store
 from mdcluster.runtime.loop import Runtime
 from mdcluster.write_gate import WriteGate
@@ -87,7 +88,9 @@ class Rig:
         self.store = Store.open(path, fresh=True)
         self.mesh = FakeMesh()
         self.executor = FakeExecutor()
-        self.runtime = Runtime(ME, self.core, self.gate, self.store, retry_min_ms=1)
+        self.runtime = Runtime(
+            ME, self.core, self.gate, self.store, watchdog=NoWatchdog(), retry_min_ms=1
+        )
         self.runtime.attach(self.mesh, self.executor)
 
 

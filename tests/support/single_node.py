@@ -10,16 +10,17 @@ from mdcluster.core.model.changes import Change
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.fence.chain import FenceChain
+from mdcluster.fence.watchdog.device import NoWatchdog
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.io.faults import FaultInjector
-from mdcluster.members.disks.member_disks import MemberDisks
-from mdcluster.runtime.effects.executor import Executor
 from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.runtime.journal.store import Store
 from mdcluster.runtime.loop import Runtime
 from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.write_gate import WriteGate
 from tests.nbd_client import NbdClient
+from tests.support.md_builders import make_embedded_driver
+from tests.support.member_builders import make_executor, make_member_disks
 from tests.timings import TIMEOUT_S, short_timing
 from tests.unit.md.driver_suite import wait_until
 from tests.unit.members.kit import ARRAY, create_request, device, image
@@ -63,7 +64,7 @@ class SingleNode:
         self.images = [str(p) if p.exists() else image(folder, p.name) for p in paths]
         self.faults = FaultInjector()
         self.gate = WriteGate()
-        self.driver = driver or EmbeddedDriver(
+        self.driver = driver or make_embedded_driver(
             folder,
             self.gate.check,
             write_deadline_ms=TIMING.write_deadline_ms,
@@ -90,17 +91,20 @@ class SingleNode:
             start_number=boottime_ms(),
         )
         self.node = Node(config, stored, boottime_ms())
-        self.members = MemberDisks(
+        self.members = make_member_disks(
             NODE, self.gate, (f"{folder}/*.img",), TIMING, lambda: self.node.stable_state.entries
         )
-        self.runtime = Runtime(ME, self.node, self.gate, self.store, retry_min_ms=1)
-        self.executor = Executor(
+        self.runtime = Runtime(
+            ME, self.node, self.gate, self.store, watchdog=NoWatchdog(), retry_min_ms=1
+        )
+        self.executor = make_executor(
             self.driver,
             self.members,
             LocalArrays(
                 ME,
                 self.driver,
                 self.members,
+                spectator=False,
                 known=[state for state in known if isinstance(state, ArrayState)],
             ),
             FenceChain([]),

@@ -50,18 +50,14 @@ _SubmitWrite = Callable[[AttachedMember, int, Piece], IoRequest]
 """A function that starts to write one piece to a member, at the given sector of that member."""
 
 
-def _ignore(*_: object) -> None:
-    """A default callback that, unlike a lambda, can be pickled."""
-
-
 @dataclass(frozen=True, slots=True)
 class ArraySettings:
     slot_offset_sectors: int
     read_only: bool
     bitmap_clear_s: float
     report_failure: Callable[[DeviceId, str], None]  # called once per failed member
-    report_bad_sectors: Callable[[Ranges], None] = _ignore
-    report_refusal: Callable[[DeviceId, str], None] = _ignore
+    report_bad_sectors: Callable[[Ranges], None]
+    report_refusal: Callable[[DeviceId, str], None]
 
 
 class EmbeddedArray:

@@ -80,11 +80,11 @@ class EmbeddedDriver(WithoutKernel):
         nbd_dir: Path,
         gate_check: GateCheck,
         *,
+        is_only_daemon: Callable[[], bool],
+        before_write: Callable[[str, DiskIdentity], None],
         write_deadline_ms: int = 10_000,
         injector: FaultInjector | None = None,
         bitmap_clear_ms: int = 5_000,
-        is_only_daemon: Callable[[], bool] = lambda: True,
-        before_write: Callable[[str, DiskIdentity], None] | None = None,
     ) -> None:
         if write_deadline_ms < 1 or bitmap_clear_ms < 1:
             raise ValueError("deadline and clear time must be positive")
@@ -190,11 +190,11 @@ class EmbeddedDriver(WithoutKernel):
     ) -> EmbeddedArray:
         def report(device: DeviceId, why: str) -> None:
             for listener in list(self._listeners):
-                listener.member_failed(state.uuid, device, why)
+                listener.member_failed(state.uuid, device, why, FailureKind.NONE)
 
         def report_bad_sectors(found: Ranges) -> None:
             for listener in list(self._listeners):
-                listener.bad_sectors(state.uuid, found)
+                listener.bad_sectors(state.uuid, found, None)
 
         def report_refusal(device: DeviceId, why: str) -> None:
             for listener in list(self._listeners):
@@ -466,7 +466,7 @@ class EmbeddedDriver(WithoutKernel):
             )
         find = self._find_foreign_write and partial(self._find_foreign_write, array)
         assembled_array.sync = SyncCopier(
-            target, kind, position_sectors, self._gate_check, find, scrub=scrub
+            target, kind, position_sectors, self._gate_check, find, scrub
         )
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:

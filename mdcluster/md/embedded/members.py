@@ -78,7 +78,7 @@ class MemberSet:
         *,
         report_failure: Callable[[DeviceId, str], None],
         on_failure: Callable[[], None],
-        report_rejected_io: Callable[[DeviceId, str], None] = lambda *_: None,
+        report_rejected_io: Callable[[DeviceId, str], None],
     ) -> None:
         self._report_rejected_io = report_rejected_io
         self._next_rejection_report_ms = 0

@@ -49,11 +49,10 @@ class SyncCopier:
         kind: SyncKind,
         position_sectors: int,
         gate_check: GateCheck,
-        find_foreign_write: Callable[[Collection[DeviceId]], Awaitable[str | None]] | None = None,
-        *,
-        scrub: Scrub | None = None,
+        find_foreign_write: Callable[[Collection[DeviceId]], Awaitable[str | None]] | None,
+        scrub: Scrub,
     ) -> None:
-        self.scrub = scrub or Scrub()
+        self.scrub = scrub
         self._find_foreign_write = find_foreign_write
         self._sources: set[DeviceId] = set()
         self._source_check_lock = asyncio.Lock()

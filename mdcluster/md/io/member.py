@@ -64,7 +64,7 @@ class IoSettings:
     timed_out_writes: TimedOutWrites
     faults: FaultInjector | None
     is_only_daemon: Callable[[], bool]  # False if another mdclusterd on this host may lock members
-    before_write: Callable[[str, DiskIdentity], None] | None = None  # may raise to refuse a write
+    before_write: Callable[[str, DiskIdentity], None]  # may raise to refuse a write
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,8 +300,7 @@ class MemberIo:
             _check_image_file(self._fd, self.size_bytes, self.path)
 
     def _check_ownership(self) -> None:
-        if self._settings.before_write is not None:
-            self._settings.before_write(self.path, self.identity)
+        self._settings.before_write(self.path, self.identity)
 
     def _close_if_idle(self) -> None:
         if self._closing and not self._queue.outstanding and self._fd >= 0:

@@ -98,7 +98,7 @@ class KernelArray:
         notes_dir: Path,
         root: Path = SYS,
         dev: Path = DEV,
-        gates: ErrorGates | None = None,
+        gates: ErrorGates | None,
     ) -> None:
         md = self.md = ArrayDevice(
             state, read_only=read_only, kernel_name=kernel_name, root=root, dev=dev
@@ -342,11 +342,6 @@ class KernelArray:
                 gate.begin_pause()
         for gate in gates:
             gate.pause(on)
-
-    @property
-    def keeps_broken_flag_until_reboot(self) -> bool:
-        """Whether md keeps MD_BROKEN over a stop that is not made by `deletion.py`."""
-        return read_attribute(self._module_parameters, deletion.LEGACY) == "Y"
 
     def fail_all_io(self) -> bool:
         """Make all further I/O fail, so that programs can close the array. Return False until all

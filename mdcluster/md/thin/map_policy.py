@@ -17,7 +17,7 @@ class MapPolicy:
     be worth asking for. It outlives a sync, because a sync restarts whenever it abandons a
     window."""
 
-    def __init__(self, is_enabled: Callable[[], bool] = lambda: True) -> None:
+    def __init__(self, is_enabled: Callable[[], bool]) -> None:
         self._is_enabled = is_enabled
         self._was_wrong = False
         self._repaid_s = float("-inf")  # when the pauses will have made up for all wasted time

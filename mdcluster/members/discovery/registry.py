@@ -53,6 +53,7 @@ class DeviceRegistry:
     `patterns` is the `[driver] members` setting, and `path_cache` is a file of last known paths.
     `disks_in_use` returns the members that md has open. A cloned disk is never mistaken for such a
     member, even if the original is unreadable or gone. `is_written` is false for a failed member.
+    `annotate` adds information from the cluster's state to each scan result.
     """
 
     def __init__(
@@ -60,11 +61,13 @@ class DeviceRegistry:
         patterns: Iterable[str],
         workers: Workers,
         scan_deadline_ms: int,
-        disks_in_use: Callable[[], Mapping[DeviceId, DiskIdentity]] = dict,
-        path_cache: Path | None = None,
-        is_written: Callable[[DeviceId], bool] = lambda _: True,
+        disks_in_use: Callable[[], Mapping[DeviceId, DiskIdentity]],
+        path_cache: Path | None,
+        is_written: Callable[[DeviceId], bool],
+        annotate: Callable[[DeviceScan], DeviceScan],
     ) -> None:
         self._is_written = is_written
+        self._annotate = annotate
         self._path_cache = path_cache
         self._patterns = tuple(patterns)
         self._workers = workers
@@ -88,8 +91,6 @@ class DeviceRegistry:
         self._scanned_at_ms: float | None = None
         self.after_scan: Callable[[DeviceScan], Awaitable[DeviceScan | None]] | None = None
         """A hook that may amend a scan result, or return None to have the device read again."""
-        self.annotate: Callable[[DeviceScan], DeviceScan] = lambda seen: seen
-        """A hook that adds information from the cluster's state to each scan result."""
         self._scans_begun = 0
         self._last_scan: tuple[int, tuple[DeviceScan, ...]] = (0, ())
         self._skipped_members: dict[DeviceId, DiskIdentity] = {}  # not read by the last scan
@@ -205,7 +206,7 @@ class DeviceRegistry:
         async with self._scan_semaphore:
             try:
                 read = partial(scan_device, path, probe=probe)
-                return self.annotate(await self._workers.run(path, self.deadline_ms, read))
+                return self._annotate(await self._workers.run(path, self.deadline_ms, read))
             except IoTimeoutError as error:
                 return DeviceScan(path, problem=str(error))
 

@@ -16,7 +16,6 @@ from mdcluster.core.model.changes import AdoptArray
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import (
     ARRAYS_MAX,
-    ZERO_VERSION,
     ArrayId,
     CommitVersion,
     DeviceId,
@@ -60,22 +59,28 @@ class MemberDisks:
         patterns: Iterable[str],
         timing: Timing,
         entries: Callable[[], Mapping[str, Entry]],
-        now_s: Callable[[], int] = lambda: int(time.time()),
-        in_use: Callable[[], Mapping[DeviceId, DiskIdentity]] = dict,
         *,
-        path_cache: Path | None = None,
-        is_only_daemon: Callable[[], bool] = lambda: True,
-        in_use_by: Callable[[ArrayId], Mapping[DeviceId, DiskIdentity]] | None = None,
-        member_on: Callable[[DiskIdentity], DeviceId | None] = lambda _: None,
-        ownership: Ownership | None = None,
-        version_on_members: Callable[[ArrayId], CommitVersion] = lambda _: ZERO_VERSION,
-        md_raises_block_size: bool = False,
-        call_node: CallNode | None = None,
+        in_use: Callable[[], Mapping[DeviceId, DiskIdentity]],
+        path_cache: Path | None,
+        is_only_daemon: Callable[[], bool],
+        in_use_by: Callable[[ArrayId], Mapping[DeviceId, DiskIdentity]],
+        member_on: Callable[[DiskIdentity], DeviceId | None],
+        ownership: Ownership,
+        version_on_members: Callable[[ArrayId], CommitVersion],
+        md_raises_block_size: bool,
+        call_node: CallNode | None,
+        now_s: Callable[[], int] = lambda: int(time.time()),
     ) -> None:
         self.md_raises_block_size = md_raises_block_size
         self.workers = Workers(4 * ARRAYS_MAX)  # A dead box can hang a member of every array.
         self.registry = DeviceRegistry(
-            patterns, self.workers, timing.probe_deadline_ms, in_use, path_cache, self._is_written
+            patterns,
+            self.workers,
+            timing.probe_deadline_ms,
+            in_use,
+            path_cache,
+            self._is_written,
+            self._annotate,
         )
         self.forks = ForkDetector(self.registry, self.workers, timing.probe_deadline_ms, entries)
         self.leave_records = LeaveRecordStore(self.registry.path_of)
@@ -86,22 +91,24 @@ class MemberDisks:
             workers=self.workers,
             registry=self.registry,
             forks=self.forks,
-            ownership=ownership or Ownership(),
+            ownership=ownership,
             entries=entries,
-            in_use_by=in_use_by or (lambda _: in_use()),
+            in_use_by=in_use_by,
             member_on=member_on,
             version_on_members=version_on_members,
             is_only_daemon=is_only_daemon,
             now_s=now_s,
             md_raises_block_size=md_raises_block_size,
         )
-        self.registry.annotate = disks.annotate_scan
         disks.ownership.cluster_uuid = disks.cluster_uuid
         self.membership = Membership(disks, call_node)
         self.claims = Claims(disks, self.membership)
         self.writer = MemberWriter(disks, self.claims, self.membership)
         self.verifier = Verifier(disks, self.claims, self.membership)
         self.eraser = Eraser(disks, self.claims, self.membership)
+
+    def _annotate(self, seen: DeviceScan) -> DeviceScan:
+        return self.access.annotate_scan(seen)
 
     def _is_written(self, device: DeviceId) -> bool:
         return any(state.member(device) in state.writable for state in self.access.arrays())

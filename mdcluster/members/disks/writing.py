@@ -38,7 +38,7 @@ class MemberWriter:
         self._claims = claims
 
     async def write_superblocks(
-        self, entry: Entry, on_members: CommitVersion = ZERO_VERSION, *, late_writes: bool = False
+        self, entry: Entry, on_members: CommitVersion, *, late_writes: bool
     ) -> WriteResults:
         """Write the commit to all non-faulty members. Return (written, failed with verdicts).
 

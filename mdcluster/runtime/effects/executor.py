@@ -14,7 +14,7 @@ An effect that has a completion event produces exactly one, even on error: the c
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 
 from mdcluster.core import effects, events
@@ -25,7 +25,6 @@ from mdcluster.core.model.ranges import Ranges
 from mdcluster.md.driver import Driver
 from mdcluster.md.scrub import SaveOverwritten
 from mdcluster.members.disks.member_disks import MemberDisks
-from mdcluster.members.foreign_writes import ExpectedMetadata
 from mdcluster.runtime.effects.commits import CommitEffects
 from mdcluster.runtime.effects.copy_checks import CopyChecks
 from mdcluster.runtime.effects.disks import DiskEffects
@@ -50,20 +49,17 @@ class Executor:
         feed: EventCallback,
         on_fatal_error: Callable[[BaseException], None],
         *,
-        inherited: Iterable[ArrayId] = (),
-        reservations: MemberReservations | None = None,
-        header_poller: HeaderPoller | None = None,
-        saver_for_repair: Callable[[ArrayId], SaveOverwritten | None] = lambda _array: None,
-        expected_metadata: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]] | None = None,
-        may_skip_blank: Callable[[], bool] = lambda: True,
+        inherited: Iterable[ArrayId],
+        reservations: MemberReservations | None,
+        header_poller: HeaderPoller,
+        saver_for_repair: Callable[[ArrayId], SaveOverwritten],
+        may_skip_blank: Callable[[], bool],
     ) -> None:
         self._fencing = fencing
         self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
         self._run = run = Runner(driver, applier, feed, on_fatal_error)
         for array in (inherited := set(inherited)):
             run.arrays.inherit(array)
-        if header_poller is not None:
-            header_poller.expected_metadata = expected_metadata or disks.expected_metadata
         self._ownership = OwnershipGuard(run, driver, reservations, header_poller, inherited)
         guards = self._ownership, CopyChecks(driver, disks), reservations
         self._commits = CommitEffects(run, driver, applier, *guards, self._on_applied)
@@ -91,13 +87,11 @@ class Executor:
         self._run.arrays.close()
         await self._run.close()
 
-    def member_failed(
-        self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind = FailureKind.NONE
-    ) -> None:
+    def member_failed(self, array: ArrayId, device: DeviceId, why: str, kind: FailureKind) -> None:
         """Pass a member failure from the driver to the core, unless this node was preempted."""
         self._ownership.report_unless_preempted(events.MemberFailed(array, device, why, kind))
 
-    def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
+    def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None) -> None:
         self._run.feed(events.BadSectors(array, found, device))
         if device is None:
             self._commits.add_gates_soon(array)

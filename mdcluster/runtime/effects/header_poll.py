@@ -72,11 +72,13 @@ class HeaderPoller:
         driver: Driver,
         registry: DeviceRegistry,
         deadline_ms: int,
-        health_sampler: HealthSampler | None = None,
-        all_arrays_if_writer: Callable[[], Iterable[ArrayId]] = tuple,
+        health_sampler: HealthSampler,
+        all_arrays_if_writer: Callable[[], Iterable[ArrayId]],
+        expected_metadata: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]],
     ) -> None:
         self._health_sampler = health_sampler
         self._all_arrays_if_writer = all_arrays_if_writer
+        self._expected_metadata = expected_metadata
         self._ownership = ownership
         self._driver = driver
         self._registry = registry
@@ -84,15 +86,9 @@ class HeaderPoller:
         # The poll has its own locks, so that a slow read cannot make a superblock write time out.
         self._workers = Workers()
         self.on_adopted: Callable[[ArrayId, str], None] = lambda _array, _why: None
-        self.expected_metadata: Callable[[ArrayId], Mapping[DeviceId, ExpectedMetadata]] = (
-            lambda _array: {}
-        )
         self.on_foreign_writes: Callable[[ArrayId, _ForeignWrites], None] = lambda *_: None
-        # Programs that were written for earlier releases get the same reports here, as texts.
-        self.on_overwritten: Callable[[ArrayId, dict[DeviceId, str]], None] = lambda *_: None
         self.on_polled: Callable[[Sequence[ArrayId]], None] = lambda _arrays: None
-        was_used = health_sampler.was_used if health_sampler else lambda _array: False
-        self._schedule = PollSchedule(POLL_S, ARRAYS_PER_POLL, was_used)
+        self._schedule = PollSchedule(POLL_S, ARRAYS_PER_POLL, health_sampler.was_used)
         self._slow_arrays: set[ArrayId] = set()  # an earlier poll still waits for their members
         self._overwritten_arrays: dict[ArrayId, _ForeignWrites] = {}  # as last reported
         self._loop = asyncio.get_running_loop()
@@ -120,10 +116,8 @@ class HeaderPoller:
 
     def _next_batch(self) -> list[ArrayId]:
         arrays = dict.fromkeys((*self._driver.arrays(), *self._all_arrays_if_writer()))
-        failing = []
-        if self._health_sampler:
-            self._health_sampler.keep_only(arrays)
-            failing = self._health_sampler.arrays_with_errors()
+        self._health_sampler.keep_only(arrays)
+        failing = self._health_sampler.arrays_with_errors()
         batch = self._schedule.next_batch(arrays, failing)
         return [array for array in batch if array not in self._slow_arrays]
 
@@ -137,10 +131,8 @@ class HeaderPoller:
     def _report(self, array: ArrayId, results: _PollResults) -> None:
         with self._schedule.counting_cost():
             self._report_overwritten(array, results.overwritten)
-            if self._health_sampler:  # It gets copies, as a late read may still add its result.
-                self._health_sampler.record_poll(
-                    array, {**results.header_reads}, {**results.evidence}
-                )
+            # The sampler gets copies, as a late read may still add its result.
+            self._health_sampler.record_poll(array, {**results.header_reads}, {**results.evidence})
 
     async def check_for_adoption(self, array: ArrayId) -> None:
         """Check now whether another cluster has adopted a member, and call `on_adopted` if so."""
@@ -178,14 +170,13 @@ class HeaderPoller:
     def _report_overwritten(self, array: ArrayId, found: _ForeignWrites) -> None:
         if found or array in self._overwritten_arrays:
             self.on_foreign_writes(array, dict(found))
-            self.on_overwritten(array, {device: one.text for device, one in found.items()})
         if found:
             self._overwritten_arrays[array] = dict(found)
         else:
             self._overwritten_arrays.pop(array, None)
 
     def _members(self, array: ArrayId, results: _PollResults) -> Iterator[_PolledMember]:
-        expected, opened = self.expected_metadata(array), self._driver.in_use_by(array)
+        expected, opened = self._expected_metadata(array), self._driver.in_use_by(array)
         for device in opened or expected:
             path = self._registry.path_of(device)
             if path is None and opened:

@@ -1,17 +1,15 @@
 """Applying commits to this host's md arrays, by running the steps from `mdcluster.md.plan`."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
-from mdcluster.core.model.ranges import difference
+from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.md.driver import Driver
 from mdcluster.md.kernel.linux.page_cache import PageCaches
 from mdcluster.md.plan import BeforeRunHook, MissingMemberError, plan, run_steps
-from mdcluster.md.results import ArrayStatus, DriverError
+from mdcluster.md.results import DriverError
 from mdcluster.members.disks.member_disks import MemberDisks
-from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.members.slots import slot_offset_sectors
 
 
@@ -22,9 +20,8 @@ class LocalArrays:
         driver: Driver,
         disks: MemberDisks,
         *,
-        spectator: bool = False,
-        known: Iterable[ArrayState] = (),
-        sector_backups: SectorBackups | None = None,
+        spectator: bool,
+        known: Iterable[ArrayState],
     ) -> None:
         """`known` has the array states that were stored when this daemon started.
 
@@ -34,7 +31,6 @@ class LocalArrays:
         self._driver = driver
         self._disks = disks
         self._spectator = spectator
-        self._sector_backups = sector_backups  # The daemon gives none, as its syncs do the saving.
         self._page_caches = PageCaches()
         slots = ((state.uuid, state.slot_of(me)) for state in known)
         self._used_slots = {(array, slot.index) for array, slot in slots if slot is not None}
@@ -74,8 +70,6 @@ class LocalArrays:
         if wanted and not self._spectator and (adds_bitmap or not here):
             slot_sectors = await self._prepare_own_slot(state, stale=adds_bitmap)
             status = self._driver.status(state.uuid) if here else None
-        if wanted and state.unreadable and not self._spectator:
-            await self._back_up_irreplaceable_sectors(state, status, paths)
         steps = plan(
             status,
             state,
@@ -88,19 +82,6 @@ class LocalArrays:
         self._disks.membership.note_attached(state.uuid)
         device = self._driver.status(state.uuid).device if wanted and state.exclusive else ""
         await self._page_caches.drop_if_due(state, device)
-
-    async def _back_up_irreplaceable_sectors(
-        self, state: ArrayState, status: ArrayStatus | None, paths: Mapping[DeviceId, str]
-    ) -> None:
-        """Save the sectors that a recovery would overwrite although no other member has them."""
-        in_use = (
-            {m.device for m in status.members if m.role >= 0 and not m.faulty} if status else ()
-        )
-        new = difference(state.unreadable, status.unreadable if status else ())
-        for device, path in paths.items() if self._sector_backups else ():
-            assert self._sector_backups is not None
-            spans = new if device in in_use else state.unreadable
-            await self._sector_backups.save(state, spans, {device: path})
 
     async def _prepare_own_slot(self, state: ArrayState, *, stale: bool) -> int:
         """Return the offset of this incarnation's bitmap slot, clearing it before its first use."""

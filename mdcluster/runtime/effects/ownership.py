@@ -20,7 +20,7 @@ class OwnershipGuard:
         run: Runner,
         driver: Driver,
         reservations: MemberReservations | None,
-        header_poller: HeaderPoller | None,
+        header_poller: HeaderPoller,
         inherited: Iterable[ArrayId],
     ) -> None:
         self._run, self._driver = run, driver
@@ -28,20 +28,18 @@ class OwnershipGuard:
         self._unchecked = set(inherited)  # Another cluster may have adopted these arrays.
         # Writes to arrays that another cluster has adopted stay suspended until the arrays stop.
         self._adopted_elsewhere: set[ArrayId] = set()
-        if header_poller is not None:
-            header_poller.on_adopted = self.on_adopted
-            header_poller.on_foreign_writes = self._on_overwritten
-            header_poller.on_polled = self._count_writes
-            run.put(("ownership",), header_poller.poll)
-            driver.check_sources_with(header_poller.find_foreign_write)
+        header_poller.on_adopted = self.on_adopted
+        header_poller.on_foreign_writes = self._on_overwritten
+        header_poller.on_polled = self._count_writes
+        run.put(("ownership",), header_poller.poll)
+        driver.check_sources_with(header_poller.find_foreign_write)
 
     def handlers(self) -> Handlers:
         return {effects.SuspendAllWrites: self._suspend_all}
 
     def close(self) -> None:
-        if self._header_poller is not None:
-            self._header_poller.on_adopted = lambda _array, _why: None
-            self._header_poller.on_foreign_writes = lambda _array, _found: None
+        self._header_poller.on_adopted = lambda _array, _why: None
+        self._header_poller.on_foreign_writes = lambda _array, _found: None
 
     async def before_apply(self, array: ArrayId) -> None:
         if array in self._unchecked:
@@ -68,8 +66,7 @@ class OwnershipGuard:
         return bool(path)
 
     async def check_for_adoption(self, array: ArrayId) -> None:
-        if self._header_poller is not None:
-            await self._header_poller.check_for_adoption(array)
+        await self._header_poller.check_for_adoption(array)
 
     def on_adopted(self, array: ArrayId, why: str) -> None:
         if self._run.is_running(array) and array not in self._adopted_elsewhere:
@@ -78,8 +75,7 @@ class OwnershipGuard:
         self._run.feed(events.AdoptedElsewhere(array, why))
 
     def report_unopened(self, array: ArrayId, found: dict[DeviceId, ForeignWrite]) -> None:
-        if self._header_poller is not None:
-            self._header_poller.report_unopened(array, found)
+        self._header_poller.report_unopened(array, found)
 
     def _on_overwritten(self, array: ArrayId, found: dict[DeviceId, ForeignWrite]) -> None:
         texts = tuple((device, found[device].text) for device in sorted(found))
@@ -103,7 +99,7 @@ class OwnershipGuard:
         for array in self._driver.arrays():
             if array in records.spared or (array in was_spared and not effect.on):
                 continue  # Its writes have not stopped, and need not.
-            if effect.on or self._header_poller is None:
+            if effect.on:
                 self._queue_suspend_array(array)
             else:
                 self._run.put((array, "resume"), partial(self._resume_writes, array))

@@ -29,14 +29,14 @@ _POLL_MAX_S = 30.0
 
 class MemberReservations:
     """Registers this host's reservation key on the members listed in `[fence] reservations`.
-    Given the `cluster`, it also lists the other members for `[fence] reserve_all_members`."""
+    It also lists the other members for `[fence] reserve_all_members`."""
 
     def __init__(
         self,
         registrations: Registrations,
         registry: DeviceRegistry,
         *,
-        cluster: Callable[[], ClusterState] | None = None,
+        cluster: Callable[[], ClusterState],
     ) -> None:
         self._registrations = registrations
         self._registry = registry
@@ -65,10 +65,10 @@ class MemberReservations:
 
     async def _may_register(self, scan: DeviceScan) -> bool:
         is_empty = scan.superblock is None and not scan.size_bytes
-        if self._cluster and (scan.problem or is_empty):
+        if scan.problem or is_empty:
             nodes = (voter.node for voter in self._cluster().voters if voter.node)
             return await self._registrations.list_unreadable(scan.path, nodes)
-        if self._cluster and scan.header and scan.superblock and scan.superblock.has_guard_bit:
+        if scan.header and scan.superblock and scan.superblock.has_guard_bit:
             if str(scan.header.cluster_uuid) == self._cluster().uuid:
                 with suppress(MdclusterError):
                     await self._registrations.list_member(scan.path)
@@ -80,7 +80,7 @@ class MemberReservations:
         """Register this host's reservation key on each device. Return why not, or None."""
         try:
             for claim in claims:
-                if self._cluster and (found := self._registry.path_of(claim.device)):
+                if found := self._registry.path_of(claim.device):
                     await self._registrations.list_member(found)
                 for path in self.paths_of([claim.device]):
                     verify = bool(claim.nonce) or not running
@@ -92,8 +92,8 @@ class MemberReservations:
     async def keep_reserved(
         self,
         wanted: Callable[[], Iterable[DeviceId]],
-        users: Callable[[DeviceId], Collection[NodeId]] = lambda _: (),
-        in_use: Callable[[], Iterable[DeviceId]] = tuple,
+        users: Callable[[DeviceId], Collection[NodeId]],
+        in_use: Callable[[], Iterable[DeviceId]],
     ) -> None:
         """Keep a reservation on the `wanted` members, and this node's key on those `in_use`."""
         while True:
@@ -127,7 +127,7 @@ class MemberReservations:
         path = self._registry.path_of(device)
         if path is None:
             return
-        if self._cluster and self._registrations.needs_listing(path):
+        if self._registrations.needs_listing(path):
             # The path may lead to another disk by now, so only its metadata can list it.
             await self._registry.scan_device(path, probe=False)
         try:

@@ -30,8 +30,8 @@ class SyncEffects:
     _run: Runner
     _driver: Driver
     _disks: MemberDisks
-    _header_poller: HeaderPoller | None
-    _saver_for_repair: Callable[[ArrayId], SaveOverwritten | None]
+    _header_poller: HeaderPoller
+    _saver_for_repair: Callable[[ArrayId], SaveOverwritten]
     _may_skip_blank: Callable[[], bool]
     _maps: dict[ArrayId, MapPolicy] = field(default_factory=dict)
     _start_errors: dict[ArrayId, str] = field(default_factory=dict)  # of the last `StartSync`
@@ -101,9 +101,7 @@ class SyncEffects:
 
     async def _sync_up_to_limit(self, effect: effects.LimitSync, stops: int) -> None:
         array, serial = effect.array, effect.serial
-        overwritten = (
-            await self._header_poller.find_foreign_write(array) if self._header_poller else None
-        )
+        overwritten = await self._header_poller.find_foreign_write(array)
         if self._stop_counts.get(array, 0) != stops:
             return  # A later `StopSync` has cancelled this `LimitSync`.
         if why := self._start_errors.get(array, overwritten):

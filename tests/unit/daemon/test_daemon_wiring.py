@@ -20,11 +20,12 @@ import threading
 from collections import defaultdict
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from functools import cache, reduce
+from functools import cache, partial, reduce
 
 from mdcluster.daemon import startup
-from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.members.disks.member_disks import MemberDisks
+from mdcluster.members.ownership import Ownership
+from mdcluster.runtime.effects.header_poll import HeaderPoller
 from tests.support.assembled_daemon import DRIVERS, assembled_daemon, daemon_source
 
 NEVER_PASSED = {
@@ -34,15 +35,12 @@ NEVER_PASSED = {
         WriteGate.clock_ms _PassiveFence.clock_ms Registrations.make_lun WatchdogDevice.ioctl
         add.new_uuid create.new_uuid grow.new_uuid Mesh.limits Mesh.log NbdServer.limits""",
     "only tests inject faults": "EmbeddedDriver.injector",
-    "it is for released programs; the daemon has on_foreign_writes": "HeaderPoller.on_overwritten",
     "only mdcadm shows progress": "Client.call.progress Client.query.progress",
-    "the daemon's syncs save the sectors themselves": "LocalArrays.sector_backups",
 }
 PASSED_WHERE_NEEDED = {
     "None is the value of a setting that these daemons leave unset": """
         ControlServer.read_gid""",
-    "only the kernel driver has reservations": """
-        embedded:DeviceRegistry.after_scan embedded:Executor.reservations""",
+    "only the kernel driver has reservations": "embedded:DeviceRegistry.after_scan",
     "the default is strict, and keeps the deadline": """
         Calls.while_md_waits.or_while Lane.run.extend Workers.run.keep_waiting""",
     "the default is strict, and stops the node": "start_vital.on_crash",
@@ -51,8 +49,6 @@ PASSED_WHERE_NEEDED = {
         IoQueue.before_batch IoQueue.on_idle IoQueue.on_write_timeout""",
     "the write gate guards a sync's writes; the I/O lease guards the others": """
         MemberIo.start_write.check MemberIo.write.check""",
-    "the executor gives each sync its policies; the self-test and other programs need none": """
-        KernelSync.scrub MapPolicy.is_enabled Scrub.copies Scrub.maps Scrub.policy Scrub.save""",
     "only some decisions have read the disks": "Copies.evidence",
     "the request for an agent's metadata has no secrets": "run_bounded.redact",
     "some callers poll for the result": "Survey.on_complete Probe.on_done",
@@ -248,12 +244,9 @@ async def test_each_permissive_default_is_replaced_or_has_a_reason(tmp_path):
     assert not (stale := sorted(excused - unwired)), f"these need no excuse any more: {stale}"
 
 
-async def test_a_dropped_argument_and_a_dropped_hook_are_found(tmp_path, monkeypatch):
-    def forgetful(*args, is_only_daemon, **others):
-        return MemberDisks(*args, **others)
-
-    monkeypatch.setattr(startup, "MemberDisks", forgetful)
-    monkeypatch.setattr(KernelDriver, "postpone_gates", lambda *_, **__: None)
+async def test_a_used_default_and_a_dropped_hook_are_found(tmp_path, monkeypatch):
+    monkeypatch.setattr(startup, "MemberDisks", partial(MemberDisks, now_s=lambda: 1))
+    monkeypatch.setattr(startup, "HeaderPoller", lambda _, *args: HeaderPoller(Ownership(), *args))
     used = {str(one): x for one, x in (await defaults_used(tmp_path / "d", "kernel")).items()}
-    assert used["MemberDisks.is_only_daemon"] and not used["MemberDisks.member_on"]
-    assert used["ErrorGates.may_create"] and not used["Runtime.on_commit"]
+    assert used["Runtime.clock_ms"] and not used["MemberDisks.now_s"]
+    assert used["Ownership.on_write_refused"] and not used["Runtime.on_commit"]

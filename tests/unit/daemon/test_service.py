@@ -33,6 +33,7 @@ from mdcluster.runtime import effect_queue, observe
 from mdcluster.runtime.journal.store import Record, Store
 from mdcluster.runtime.loop import Runtime
 from tests.cluster.support.harness import free_ports
+from tests.support.md_builders import make_embedded_driver
 from tests.unit.limits import LIMIT_S
 from tests.unit.mesh.kit import hello
 
@@ -206,7 +207,7 @@ async def test_a_new_identity_with_a_watchdog_refuses_leftover_arrays(
         strangers = ("md_data",)
 
     place = single_node_config(tmp_path)
-    md = Driver(tmp_path / "nbd", lambda: None)
+    md = make_embedded_driver(tmp_path / "nbd", lambda: None, kind=Driver)
     monkeypatch.setattr(startup, "open_driver", lambda *_: OpenedDriver(md, "boot"))
     fence = FenceSettings(watchdog=Path("/dev/null"))
     timing = replace(place.settings.timing, watchdog_ms=10_000)

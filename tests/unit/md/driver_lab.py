@@ -9,8 +9,8 @@ from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.md.driver import Driver
-from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import WriteGateClosedError
+from tests.support.md_builders import make_scrub
 from tests.unit.md.driver_suite import (
     ARRAY,
     DATA_OFFSET_SECTORS,
@@ -63,7 +63,7 @@ class DriverLab(Generic[D]):
 
     async def start_sync(self, kind, position_sectors, policy=None):
         """Start a sync as the daemon does, with the records of `state` and a place to save data."""
-        scrub = Scrub(policy, lambda *loss: self.saved.append(loss), Copies(self.state))
+        scrub = make_scrub(policy, lambda *loss: self.saved.append(loss), Copies(self.state))
         await self.driver.begin_sync(ARRAY, kind, position_sectors, scrub)
 
     def bad_sectors(self, array, found, device=None): ...

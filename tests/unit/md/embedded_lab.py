@@ -10,6 +10,7 @@ import pytest
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose, Rule
+from tests.support.md_builders import make_embedded_driver
 from tests.unit.md.driver_lab import DriverLab
 from tests.unit.md.driver_suite import (
     ARRAY,
@@ -57,7 +58,7 @@ class EmbeddedLab(DriverLab[EmbeddedDriver]):
         super().__init__()
         self.folder = folder
         self.faults = FaultInjector()
-        self.driver = EmbeddedDriver(
+        self.driver = make_embedded_driver(
             folder,
             self.check_gate,
             write_deadline_ms=1000 * DEADLINE_S,

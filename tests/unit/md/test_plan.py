@@ -25,6 +25,7 @@ from mdcluster.md.plan import (
     Step,
     Stop,
     UncommittedFailureError,
+    no_hook,
     plan,
     run_steps,
 )
@@ -154,7 +155,9 @@ class FakeDriver:
 
     async def apply_state(self, state: ArrayState) -> None:
         await run_steps(
-            cast(Driver, self), plan(self.status(), state, ME, PATHS, slot_offset_sectors=SLOT)
+            cast(Driver, self),
+            plan(self.status(), state, ME, PATHS, slot_offset_sectors=SLOT),
+            no_hook,
         )
 
 

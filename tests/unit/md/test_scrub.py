@@ -1,5 +1,7 @@
 """The list of mismatches, and the backups of a repair."""
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -10,6 +12,9 @@ from mdcluster.core.rules.sync.mismatches import MEMBER_NUMBERS_MAX, MISMATCHES_
 from mdcluster.md.results import DriverError
 from mdcluster.members import sector_backups
 from mdcluster.members.sector_backups import SectorBackups
+from tests.unit.md.driver_suite import array
+
+STATE = replace(array(), name="r")
 
 
 @settings(derandomize=True, max_examples=60)
@@ -34,7 +39,7 @@ def test_the_list_is_bounded_and_covers_every_difference(windows, members):
 def test_repairs_stop_saving_when_the_folder_is_full(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(sector_backups, "REPAIR_BACKUPS_MAX_BYTES", 3 * (64 << 10))
     for first in (0, 10):
-        save = SectorBackups(tmp_path).saver_for_repair("r")
+        save = SectorBackups(tmp_path).saver_for_sync(lambda: STATE)
         for sector in range(first, first + 2 + first):
             save("d", sector, b"x" * 512)
     assert sorted(x.name for x in tmp_path.glob("overwritten/*")) == ["r.0.d", "r.1.d", "r.10.d"]
@@ -44,4 +49,4 @@ def test_repairs_stop_saving_when_the_folder_is_full(tmp_path, monkeypatch, capl
 def test_a_repair_that_cannot_save_does_not_overwrite(tmp_path):
     (tmp_path / "overwritten").touch()
     with pytest.raises(DriverError, match="cannot save"):
-        SectorBackups(tmp_path).saver_for_repair("r")("d", 0, b"x" * 512)
+        SectorBackups(tmp_path).saver_for_sync(lambda: STATE)("d", 0, b"x" * 512)

@@ -21,9 +21,9 @@ from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.sync import mismatches, scrubs
 from mdcluster.md.results import DriverError
 from mdcluster.md.salvage import PartialRead
-from mdcluster.md.scrub import Scrub
 from mdcluster.md.sector_sync import SectorSync
 from mdcluster.members import sector_backups
+from tests.support.md_builders import make_scrub
 from tests.unit.md.driver_suite import array, device, member, unfinished_repair
 
 TIE, FIRST_OUTVOTED = ((0,), (1,)), ((1, 2), (0,))
@@ -42,7 +42,7 @@ def mirror(count, groups=None, last=None, **fields):
 def sync(state, kind, *copies):
     """Return the copies after the sync, with "m" for poison, and the saved data by member."""
     saved = {}
-    scrub = Scrub(
+    scrub = make_scrub(
         mismatches.repair_policy(state),
         lambda uuid, _, data: saved.update({state.member(uuid).number: data[::512].decode()}),
         Copies(state),
@@ -109,11 +109,13 @@ def test_a_repair_keeps_the_trusted_copy_or_the_majority(trusted, kept):
     ],
 )
 def test_the_copy_that_a_repair_keeps(policy, copies, kept):
-    assert set(copies_after(Scrub(policy), mirror(len(copies)), SyncKind.REPAIR, copies)) == {kept}
+    assert set(copies_after(make_scrub(policy), mirror(len(copies)), SyncKind.REPAIR, copies)) == {
+        kept
+    }
 
 
 def test_a_check_lists_who_agrees():
-    copies_after(scrub := Scrub(), mirror(3), SyncKind.CHECK, ("xxaa?a", "aaaya?", "aaaaaz"))
+    copies_after(scrub := make_scrub(), mirror(3), SyncKind.CHECK, ("xxaa?a", "aaaya?", "aaaaaz"))
     assert scrub.take_mismatches() == (
         Mismatch(0, 2, ((1, 2), (0,))),
         Mismatch(3, 4, ((0, 2), (1,))),
@@ -124,7 +126,7 @@ def test_a_check_lists_who_agrees():
 
 def test_a_repair_saves_exactly_the_data_that_it_overwrites():
     saved = []
-    scrub = Scrub(RepairPolicy(by_majority=True, saves=True), lambda *one: saved.append(one))
+    scrub = make_scrub(RepairPolicy(by_majority=True, saves=True), lambda *one: saved.append(one))
     copies_after(scrub, mirror(3), SyncKind.REPAIR, ("x?a", "aay", "aaa"))
     assert saved == [(device(0), 0, b"x" * 512), (device(1), 2, b"y" * 512)]
 
@@ -134,7 +136,7 @@ def test_a_repair_saves_exactly_the_data_that_it_overwrites():
 )
 def test_a_repair_brings_a_recovering_member_no_poison(kind, target):
     state = mirror(2, last=NEW, unreadable=((1, 2),))
-    assert copies_after(Scrub(), state, kind, ("a?aa", "oooo"), unit_sectors=2)[1] == target
+    assert copies_after(make_scrub(), state, kind, ("a?aa", "oooo"), unit_sectors=2)[1] == target
 
 
 @pytest.mark.parametrize(
@@ -158,15 +160,17 @@ def test_a_returning_members_data_is_saved_if_it_was_trusted(trusted, saved):
         2, last=RETURNING, scrub=unfinished_repair(trusted, phase=ScrubPhase.TRUSTED_LEFT)
     )
     assert sync(state, SyncKind.RECOVER, "x", "a") == (["x"] * 2, saved)
-    assert bool(Scrub(copies=Copies(state)).rules(SyncKind.RECOVER).permit_copy((0, 1))) != bool(
-        saved
-    )
+    assert bool(
+        make_scrub(copies=Copies(state)).rules(SyncKind.RECOVER).permit_copy((0, 1))
+    ) != bool(saved)
 
 
 def test_a_full_recovery_saves_a_trusted_members_data_however_much_it_differs():
     state = mirror(2, last=NEW, scrub=unfinished_repair(1, phase=ScrubPhase.TRUSTED_LEFT))
     assert sync(state, SyncKind.RECOVER, "x" * 128, "a" * 128)[1] == {1: "a" * 128}
-    assert not Scrub(copies=Copies(state)).rules(SyncKind.RECOVER).permit_filling_blank_members()
+    assert (
+        not make_scrub(copies=Copies(state)).rules(SyncKind.RECOVER).permit_filling_blank_members()
+    )
 
 
 @pytest.mark.parametrize(("role", "avoided"), [(1, (0,)), (0, (0, 2))])
@@ -182,7 +186,7 @@ def test_a_sync_keeps_the_first_copy_where_the_trusted_member_has_none(kind, cra
     """After a crash, the kernel's applications have read that copy."""
     sync = ActiveSync(1, kind, 0, trusted=device(1) if kind is SyncKind.REPAIR else None)
     state = replace(array(10, 5), sync=sync, scrub=unfinished_repair(1), repair_sectors=crash)
-    rules = Scrub(mismatches.repair_policy(state), copies=Copies(state)).rules(kind)
+    rules = make_scrub(mismatches.repair_policy(state), copies=Copies(state)).rules(kind)
     assert rules.choose(128, [(member(2), b"first"), (member(3), b"second")]) == b"first"
     assert sync_sources(state) == set(map(device, (1, 2, 3, 4)))
 
@@ -232,7 +236,7 @@ def test_damage_that_fills_a_range_does_not_make_a_trusted_disk_foreign(earlier,
     """The trusted member 7 was removed, and its disk may have been added anew."""
     state = mirror(2, last=NEW, scrub=unfinished_repair(7, phase=ScrubPhase.TRUSTED_LEFT))
     losses = []
-    scrub = Scrub(None, lambda *loss: losses.append(loss), Copies(state))
+    scrub = make_scrub(None, lambda *loss: losses.append(loss), Copies(state))
     for copies in ("a" * 128, earlier * 128), ("x" * 128, "a" * 128):
         copies_after(scrub, state, SyncKind.RECOVER, copies)
     assert losses == [(device(1), 0, b"a" * 128 * 512)] * saved
@@ -242,7 +246,7 @@ def test_damage_that_fills_a_range_does_not_make_a_trusted_disk_foreign(earlier,
 def test_a_raid10_copies_no_outvoted_member_where_a_full_list_names_nobody(kind):
     listed = Mismatch(0, 1, FIRST_OUTVOTED), Mismatch(8, 1 << 30)
     state = replace(array(10, 3), layout=0x103, mismatches=listed, mismatched_sectors=1 << 30)
-    rules = Scrub(copies=Copies(state)).rules(kind)
+    rules = make_scrub(copies=Copies(state)).rules(kind)
     assert min(state.in_sync, key=rules.rank).number == 1
     assert not rules.permit_copy_of_first((128, 256))
 
@@ -250,7 +254,7 @@ def test_a_raid10_copies_no_outvoted_member_where_a_full_list_names_nobody(kind)
 def test_trust_in_a_raid10s_neighbour_does_not_make_an_outvoted_member_the_source():
     listed = (Mismatch(0, 1, FIRST_OUTVOTED),)
     state = replace(array(10, 4), layout=0x103, mismatches=listed, scrub=unfinished_repair(3))
-    rules = Scrub(copies=Copies(state)).rules(SyncKind.BITMAP)
+    rules = make_scrub(copies=Copies(state)).rules(SyncKind.BITMAP)
     assert min(state.members[:3], key=rules.rank).number == 1
 
 
@@ -276,7 +280,7 @@ def test_an_array_that_differs_everywhere_is_left_to_md():
         (SyncKind.BITMAP, 1 << 30, True),
         (SyncKind.BITMAP, 400, False),
     ):
-        rules = Scrub(copies=Copies(replace(wide, mismatched_sectors=count))).rules(kind)
+        rules = make_scrub(copies=Copies(replace(wide, mismatched_sectors=count))).rules(kind)
         assert bool(rules.permit_copy((0, 8))) == is_blind
 
 

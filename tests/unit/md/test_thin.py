@@ -17,7 +17,6 @@ from mdcluster.md.kernel.linux.dm import DmDevice
 from mdcluster.md.kernel.sync.thin_copy import ThinCopier
 from mdcluster.md.raid import Geometry, geometry_of
 from mdcluster.md.results import DriverError
-from mdcluster.md.scrub import Scrub
 from mdcluster.md.thin import luns, map_policy, survey
 from mdcluster.md.thin.blank import BlankFinder
 from mdcluster.md.thin.map_policy import MapPolicy
@@ -25,6 +24,7 @@ from mdcluster.md.thin.survey import Query, Survey, survey_member
 from mdcluster.md.thin.zeroes import parts_to_write
 from mdcluster.status import write_caches
 from mdcluster.write_gate import WriteGateClosedError
+from tests.support.md_builders import make_scrub
 from tests.support.sparse import allocated_pages
 from tests.unit.md.driver_suite import ARRAY, BLOCK, DATA_OFFSET_SECTORS, SECTOR, array, device
 
@@ -65,7 +65,7 @@ async def kernel_sync(lab, state, kind):
     )
     parts = SimpleNamespace(md=table, table=table, bad_blocks=SimpleNamespace(unreadable=()))
     parts.reads = SimpleNamespace(passed_over=())
-    copier = ThinCopier(parts, kind, lab.check_gate, Scrub())
+    copier = ThinCopier(parts, kind, lab.check_gate, make_scrub())
     steps = [copier.copy([table.geometry.range_to_copy(lo, hi)], hi) for lo, hi in WINDOWS]
     return sum(blank.skipped_sectors for _, blank in steps)
 
@@ -145,7 +145,7 @@ async def test_a_slow_map_is_asked_once(lab, clock, monkeypatch, sync, queries):
 
 def test_a_slow_map_is_asked_again_after_a_pause_or_if_it_saves_time(clock):
     size = 1 << 34
-    finder = BlankFinder("data", Geometry(1, 2, 0, size), MapPolicy())
+    finder = BlankFinder("data", Geometry(1, 2, 0, size), MapPolicy(lambda: True))
     finder.narrow([(0, MIB)], MIB, [Survey(BLOCK, cost_s=2)])
     assert not finder.query([(MIB, 2 * MIB)], 2 * MIB)
     clock.now_s += 40
@@ -208,7 +208,7 @@ def test_missing_or_unflushed_space_is_not_blank(tmp_path, monkeypatch):
 def test_a_huge_window_is_abandoned_if_the_storage_stops_answering():
     size = 1 << 34
     finder, blank = (
-        BlankFinder("data", Geometry(1, 2, 0, size), MapPolicy()),
+        BlankFinder("data", Geometry(1, 2, 0, size), MapPolicy(lambda: True)),
         Survey(BLOCK, (), size),
     )
     assert finder.narrow([(0, MIB)], MIB, [blank, blank]) == ((), (MIB, size))

@@ -14,8 +14,8 @@ from typing import Any, Final, Protocol
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.results import ArrayStatus, DriverError, MemberLostError, MemberStatus, SyncStep
-from mdcluster.md.scrub import Scrub
 from mdcluster.write_gate import WriteGateClosedError
+from tests.support.md_builders import make_scrub
 from tests.unit.md.driver_suite import (
     ARRAY,
     BLOCK,
@@ -219,7 +219,9 @@ class Player:
         await self.bench.driver.merge_bits(ARRAY, offsets)
 
     async def _do_start_sync(self, kind: str, lo: str) -> None:
-        await self.bench.driver.begin_sync(ARRAY, SyncKind(kind), int(lo) * BLOCK_SECTORS, Scrub())
+        await self.bench.driver.begin_sync(
+            ARRAY, SyncKind(kind), int(lo) * BLOCK_SECTORS, make_scrub()
+        )
 
     async def _do_limit_sync(self, hi: str) -> SyncStep:
         return await self.bench.driver.limit_sync(ARRAY, int(hi) * BLOCK_SECTORS)

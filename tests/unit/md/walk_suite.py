@@ -32,7 +32,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.ids import DeviceId, Incarnation, NodeId
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.geometry import has_redundancy, needs_sync
-from mdcluster.md.plan import Step, plan, run_steps
+from mdcluster.md.plan import Step, no_hook, plan, run_steps
 from mdcluster.md.raid import geometry_of
 from mdcluster.md.results import DriverError
 from tests.unit.md.driver_suite import (
@@ -132,7 +132,7 @@ class Walk:
             self._zero_slot(
                 state.slot_of(ME)
             )  # A node starts with an empty slot each time it joins.
-        await run_steps(driver, self._plan())
+        await run_steps(driver, self._plan(), no_hook)
         assert self._plan() == ()
         if ARRAY in driver.arrays():
             for member in driver.status(ARRAY).members:

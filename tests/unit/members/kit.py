@@ -15,6 +15,7 @@ from mdcluster.core.model.changes import ArrayChange, CreateArray, NewMember
 from mdcluster.core.model.cluster import ClusterState, Entry, Voter
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
+    ZERO_VERSION,
     ArrayId,
     CommitVersion,
     DeviceId,
@@ -26,11 +27,11 @@ from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.timing import Timing
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import identity_of
-from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.metadata import layout
 from mdcluster.metadata.scan import ScannedDevice as OnDisk
 from mdcluster.metadata.scan import read_member
 from mdcluster.write_gate import WriteGate
+from tests.support.member_builders import make_member_disks
 from tests.unit.limits import LIMIT_MS
 
 MIB = 1 << 20
@@ -133,14 +134,14 @@ class Host:
         self.now_ms = 0
         self.gate = WriteGate(lambda: self.now_ms)
         self.gate.open(1, 1000)
-        self.members = MemberDisks(
+        self.members = make_member_disks(
             NODES[number],
             self.gate,
             (str(folder),),
             timing,
             lambda: self.entries,
-            lambda: NOW_S,
-            lambda: self._open() if in_use is None else in_use,
+            now_s=lambda: NOW_S,
+            in_use=lambda: self._open() if in_use is None else in_use,
             **more,
         )
         self.runs_array = False  # whether this node runs the array, so that md has the members open
@@ -152,13 +153,16 @@ class Host:
     def set_entry(self, one: Entry) -> None:
         self.entries[one.key] = one
 
+    async def write_superblocks(self, one, on_members=ZERO_VERSION, *, late_writes=False):
+        return await self.members.writer.write_superblocks(one, on_members, late_writes=late_writes)
+
     async def create(self, change: CreateArray) -> ArrayState:
         """Write the nonces, commit the new array at version (1, 2), and write its superblocks."""
         nonces = await self.members.claims.write_nonces(1, ARRAY, change.members, False)
         assert not isinstance(nonces, Refusal) and len(nonces) == len(change.members)
         state = state_after(None, change, runners=INCARNATIONS)
         self.set_entry(entry(state))
-        written, failed = await self.members.writer.write_superblocks(entry(state))
+        written, failed = await self.write_superblocks(entry(state))
         assert failed == () and len(written) == len(change.members)
         return state
 

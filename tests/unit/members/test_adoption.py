@@ -92,7 +92,7 @@ async def commit_adoption(host: Host, change: AdoptArray, *, force: bool = False
 
 async def complete_adoption(host: Host, change: AdoptArray) -> Entry:
     made = await commit_adoption(host, change)
-    written, failed = await host.members.writer.write_superblocks(made)
+    written, failed = await host.write_superblocks(made)
     assert failed == () and len(written) == len(change.members)
     return made
 
@@ -350,12 +350,12 @@ async def test_the_next_writer_completes_an_interrupted_adoption(
     first, before = Host(tmp_path), data_of(array)
     made = await commit_adoption(first, adopt(array.paths))
     alone = replace(state_of(made), members=state_of(made).members[:1], next_dev_number=1)
-    await first.members.writer.write_superblocks(replace(made, state=alone))
+    await first.write_superblocks(replace(made, state=alone))
     assert guarded(array) == [True, False]
     second = Host(tmp_path, 1)
     again = replace(made, version=CommitVersion(2, 2))
     second.set_entry(again)
-    written, failed = await second.members.writer.write_superblocks(again)
+    written, failed = await second.write_superblocks(again)
     assert (len(written), failed) == (2, ())
     assert guarded(array) == [True, True]
     assert data_of(array) == before
@@ -373,10 +373,10 @@ async def test_a_half_that_mdadm_has_written_to_since_is_left_alone(
     if has_ring:  # The power failed between this member's ring write and its superblock write.
         with open(array.paths[1], "rb") as file:
             start = file.read(NONCE_OFFSET_BYTES + 4096)
-        await first.members.writer.write_superblocks(made)
+        await first.write_superblocks(made)
         plain_images.patch(array.paths[1], 0, start)
     else:
-        await first.members.writer.write_superblocks(
+        await first.write_superblocks(
             replace(made, state=replace(state, members=state.members[:1], next_dev_number=1))
         )
     array.rewrite_superblock(1, lambda one: replace(one, events=plain_images.EVENTS + 2))
@@ -391,7 +391,7 @@ async def test_a_half_that_mdadm_has_written_to_since_is_left_alone(
     )
     assert [missing for missing, _ in proved.missing] == [device]
     assert "mdadm has written to it" in proved.missing[0][1]
-    written, failed = await second.members.writer.write_superblocks(again)
+    written, failed = await second.write_superblocks(again)
     assert [one for one, _ in failed] == [device] and len(written) == 1
 
     faulty = state_after(state, FailMember(state.uuid, device, "left alone"))
@@ -423,7 +423,7 @@ async def test_stock_md_started_it_meanwhile(
     monkeypatch.setattr("mdcluster.members.area.lock_exclusive", busy)
     second = Host(tmp_path, 1)
     second.set_entry(made)
-    written, failed = await second.members.writer.write_superblocks(made)
+    written, failed = await second.write_superblocks(made)
     assert [device for device, _ in failed] == [state_of(made).members[1].device]
     assert "busy" in failed[0][1].message and len(written) == 1
     assert file_contents(array.paths)[1] == before[1]
@@ -449,10 +449,10 @@ async def test_a_member_is_locked_from_its_nonce_to_its_superblock(
     host = Host(tmp_path)
     made = await commit_adoption(host, adopt(array.paths))
     assert sorted(held) == sorted(array.paths)
-    await host.members.writer.write_superblocks(made)
+    await host.write_superblocks(made)
     assert held == [] and guarded(array) == [True, True]
     back = release_entry(made)
-    await host.members.writer.write_superblocks(back)
+    await host.write_superblocks(back)
     await commit_adoption(host, adopt(array.paths))
     assert len(held) == 2
     await host.members.claims.drop_nonces(OP)
@@ -478,7 +478,7 @@ async def test_an_area_with_fewer_rings_than_voters(tmp_path: Path) -> None:
     state = state_of(made)
     assert state.slot_count == 8
     late = Path(array.paths[0]).read_bytes()[sb.SUPER_OFFSET_BYTES :][: sb.BLOCK]
-    await host.members.writer.write_superblocks(entry(state, 4))
+    await host.write_superblocks(entry(state, 4))
     assert await host.members.writer.probe(state, state.members[0].device) is None
     await first.members.registry.scan()
     for path, at, data in ((array.paths[0], 0, late), (array.paths[1], 300, b"\x5a" * 64)):
@@ -487,9 +487,7 @@ async def test_an_area_with_fewer_rings_than_voters(tmp_path: Path) -> None:
             file.write(data)
     first.gate.open(2, 1000)
     first.set_entry(entry(state, 4))
-    written, failed = await first.members.writer.write_superblocks(
-        entry(state, 2, term=2), CommitVersion(1, 4)
-    )
+    written, failed = await first.write_superblocks(entry(state, 2, term=2), CommitVersion(1, 4))
     assert (len(written), failed) == (2, ())
     assert [on_disk(path).all_problems for path in array.paths] == [(), ()]
 
@@ -506,7 +504,7 @@ def release_entry(made: Entry, version: CommitVersion = CommitVersion(1, 4)) -> 
 async def test_released_members_are_plain(array: PlainArray, tmp_path: Path) -> None:
     host, before = Host(tmp_path), data_of(array)
     made = release_entry(await complete_adoption(host, adopt(array.paths)))
-    written, failed = await host.members.writer.write_superblocks(made)
+    written, failed = await host.write_superblocks(made)
     assert (len(written), failed) == (2, ())
     assert data_of(array) == before
     for path in array.paths:
@@ -522,17 +520,15 @@ async def test_a_plain_member_is_left_alone(array: PlainArray, tmp_path: Path) -
     """Stock md may already use the member, so neither a retry nor another writer may change it."""
     host = Host(tmp_path)
     made = await complete_adoption(host, adopt(array.paths))
-    await host.members.writer.write_superblocks(release_entry(made))
+    await host.write_superblocks(release_entry(made))
     array.rewrite_superblock(0, lambda one: replace(one, events=CommitVersion(1, 4).events + 5))
     before = file_contents(array.paths)
     second = Host(tmp_path, 1)
-    written, failed = await second.members.writer.write_superblocks(
-        release_entry(made, CommitVersion(2, 2))
-    )
+    written, failed = await second.write_superblocks(release_entry(made, CommitVersion(2, 2)))
     assert (len(written), failed) == (2, ())
     assert file_contents(array.paths) == before
     old = replace(made, version=CommitVersion(3, 2))  # This writer does not know of the release.
-    written, failed = await second.members.writer.write_superblocks(old)
+    written, failed = await second.write_superblocks(old)
     assert written == () and all("it was released" in why.message for _, why in failed)
     assert file_contents(array.paths) == before
 
@@ -543,7 +539,7 @@ async def test_whoever_finishes_a_release_writes_its_version(
     """Otherwise stock md would consider the members that the second writer released to be newer."""
     host = Host(tmp_path)
     back = release_entry(await complete_adoption(host, adopt(array.paths)))
-    await host.members.writer.write_superblocks(replace(back, version=CommitVersion(2, 2)))
+    await host.write_superblocks(replace(back, version=CommitVersion(2, 2)))
     found = [on_disk(path).superblock for path in array.paths]
     assert [one.events for one in found if one is not None] == 2 * [CommitVersion(1, 4).events]
 
@@ -558,7 +554,7 @@ async def test_a_retry_completes_an_interrupted_release(array: PlainArray, tmp_p
         0, lambda one: one
     )  # The superblock is plain, but the cluster header remains.
     plain_images.patch(array.paths[1], sb.SUPER_OFFSET_BYTES, torn[:300] + bytes(100))
-    written, failed = await Host(tmp_path, 1).members.writer.write_superblocks(replace(back))
+    written, failed = await Host(tmp_path, 1).write_superblocks(replace(back))
     assert (len(written), failed) == (2, ())
     for path in array.paths:
         assert on_disk(path).header is None
@@ -570,12 +566,10 @@ async def test_a_retry_completes_an_interrupted_release(array: PlainArray, tmp_p
 async def test_a_release_that_lands_after_the_next_adoption_is_undone(array, tmp_path, then):
     """The releasing writer was frozen between its lease check and its superblock write."""
     host = Host(tmp_path)
-    await host.members.writer.write_superblocks(
-        release_entry(await complete_adoption(host, adopt(array.paths)))
-    )
+    await host.write_superblocks(release_entry(await complete_adoption(host, adopt(array.paths))))
     late = [data[sb.SUPER_OFFSET_BYTES :][: sb.BLOCK] for data in file_contents(array.paths)]
     made = replace(await commit_adoption(host, adopt(array.paths)), version=CommitVersion(2, 2))
-    await host.members.writer.write_superblocks(made)
+    await host.write_superblocks(made)
     for path, data in zip(array.paths, late, strict=True):
         plain_images.patch(path, sb.SUPER_OFFSET_BYTES, data)
     assert guarded(array) == [False, False]
@@ -588,7 +582,7 @@ async def test_a_release_that_lands_after_the_next_adoption_is_undone(array, tmp
     assert (found.problem, found.missing) == (None, ())
     version = CommitVersion(3, 2)
     newer = replace(made, version=version) if then == "commit" else release_entry(made, version)
-    written, failed = await second.members.writer.write_superblocks(newer, made.version)
+    written, failed = await second.write_superblocks(newer, made.version)
     assert (len(written), failed) == (2, ())
     assert guarded(array) == 2 * [then == "commit"]
     assert [on_disk(path).superblock.events for path in array.paths] == 2 * [version.events]
@@ -600,9 +594,7 @@ async def test_an_interrupted_release_is_not_taken_for_a_late_one(array, tmp_pat
     for index in (0, 1):  # The superblocks become plain, but the cluster areas remain.
         array.rewrite_superblock(index, lambda one: replace(one, events=CommitVersion(1, 4).events))
     before = file_contents(array.paths)
-    written, failed = await Host(tmp_path, 1).members.writer.write_superblocks(
-        entry(made.state, term=3)
-    )
+    written, failed = await Host(tmp_path, 1).write_superblocks(entry(made.state, term=3))
     assert (written, len(failed)) == ((), 2)
     assert file_contents(array.paths) == before
 
@@ -612,7 +604,7 @@ async def test_a_release_checks_the_write_gate(array: PlainArray, tmp_path: Path
     made = await complete_adoption(host, adopt(array.paths))
     host.gate.close()
     before = file_contents(array.paths)
-    assert await host.members.writer.write_superblocks(release_entry(made)) == ((), ())
+    assert await host.write_superblocks(release_entry(made)) == ((), ())
     assert file_contents(array.paths) == before
 
 
@@ -623,7 +615,7 @@ async def test_a_failed_member_stays_guarded(array: PlainArray, tmp_path: Path) 
     state = state_of(made)
     degraded = state_after(state, FailMember(state.uuid, state.members[1].device, "x"))
     back = replace(degraded, released=True, active=False, running=(), slots=())
-    await host.members.writer.write_superblocks(entry(back, 6))
+    await host.write_superblocks(entry(back, 6))
     assert guarded(array) == [False, True]
 
 
@@ -641,7 +633,7 @@ async def test_an_array_of_a_lost_cluster_is_adopted_by_force(
     )
     assert "belongs to cluster lab" in problem
     made = replace(await commit_adoption(heir, change, force=True), version=CommitVersion(2, 2))
-    written, failed = await heir.members.writer.write_superblocks(made)
+    written, failed = await heir.write_superblocks(made)
     assert (len(written), failed) == (2, ())
     found = on_disk(array.paths[0])
     assert found.header is not None and found.header.cluster_name == "heir"
@@ -693,7 +685,7 @@ def test_mdadm_agrees(array: PlainArray, tmp_path: Path) -> None:
         host, seen = Host(tmp_path), [examine(array.paths[0])]
         made = await complete_adoption(host, adopt(array.paths))
         seen.append(examine(array.paths[0]))
-        await host.members.writer.write_superblocks(release_entry(made))
+        await host.write_superblocks(release_entry(made))
         return [*seen, examine(array.paths[0])]
 
     before, inside, out = asyncio.run(go())

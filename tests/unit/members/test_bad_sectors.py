@@ -43,7 +43,7 @@ async def test_a_new_writer_finds_and_rewrites_a_member_with_a_bad_sector(
     host = Host(tmp_path)
     await host.members.registry.scan()
     assert host.members.paths == {kit.device(n): path for n, path in enumerate(paths)}
-    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
+    written, failed = await host.write_superblocks(entry(state, 4))
     assert (len(written), failed) == (2, ())
     monkeypatch.undo()  # A real disk remaps a bad sector when it is written.
     found = on_disk(paths[0])
@@ -83,5 +83,5 @@ async def test_only_a_path_error_gets_the_retry_time(
         raise OSError(getattr(errno, error), error)
 
     monkeypatch.setattr(os, "pwrite", refuse)
-    _, failed = await host.members.writer.write_superblocks(entry(state, 4))
+    _, failed = await host.write_superblocks(entry(state, 4))
     assert [isinstance(why, Unreachable) for _, why in failed] == [may_be_an_outage] * 2

@@ -90,12 +90,12 @@ async def test_a_clone_is_reported_and_erased_but_never_taken_for_the_member(tmp
 async def test_an_import_outlives_its_writers_and_keeps_the_unreadable_ranges(tmp_path):
     host, state, paths = await mirror(tmp_path)
     host.set_entry(commit := kit.entry(replace(state, unreadable=((8, 16),)), 3))
-    await host.members.writer.write_superblocks(commit)
+    await host.write_superblocks(commit)
     clones = [shutil.copy(path, f"{path}-clone") for path in paths]
     with pytest.raises(RequestError, match="not a clone"):
         await build(host, Verb.ADOPT, (clones[0], paths[1]), "copy", True, clone=True)
     host.set_entry(commit := kit.entry(state, 4))
-    await host.members.writer.write_superblocks(commit)
+    await host.write_superblocks(commit)
     for number in (1, 2):  # One writer dies before the commit, and the next one after it.
         (create,) = await build(host, Verb.ADOPT, clones, "copy", clone=True)
         assert not isinstance(
@@ -104,7 +104,7 @@ async def test_an_import_outlives_its_writers_and_keeps_the_unreadable_ranges(tm
         host = Host(tmp_path, number)
         host.set_entry(commit)
     host.set_entry(made := kit.entry(kit.state_after(None, create)))
-    assert (await host.members.writer.write_superblocks(made))[1] == ()
+    assert (await host.write_superblocks(made))[1] == ()
     scans = [scan_device(path, probe=False) for path in (*paths, *clones)]
     assert [seen.array for seen in scans] == [ARRAY, ARRAY, create.array, create.array]
     assert len({seen.device for seen in scans}) == 4 and made.state.unreadable == ((8, 16),)
@@ -183,7 +183,7 @@ async def test_a_stopped_array_keeps_its_only_intact_member(tmp_path, verb, wipe
     host, state, (a, b) = await mirror(tmp_path)
     shutil.copy(a, f"{a}-clone")
     host.set_entry(stop := kit.entry(kit.state_after(state, StopArray(ARRAY)), 3))
-    await host.members.writer.write_superblocks(stop)
+    await host.write_superblocks(stop)
     host.members.registry.forget(kit.device(0))
     assert await build(host, verb, "data", a)
     with open(b, "r+b") as file:
@@ -198,7 +198,7 @@ async def test_one_command_cannot_fail_both_intact_members_of_a_stopped_array(tm
     host, paths = Host(tmp_path), [kit.image(tmp_path, name) for name in "abc"]
     state = await host.create(kit.create_request(*paths, raid_disks=3, clean=True))
     host.set_entry(stop := kit.entry(kit.state_after(state, StopArray(ARRAY)), 3))
-    await host.members.writer.write_superblocks(stop)
+    await host.write_superblocks(stop)
     with open(paths[2], "r+b") as file:
         file.write(bytes(8192))
     steps = tuple(verbs.MemberStep(Verb.FAIL, path) for path in paths[:2])
@@ -220,7 +220,7 @@ def test_the_member_that_an_unfinished_repair_trusts_is_not_split_off():
 async def test_a_mirror_beside_its_clone_counts_as_intact(tmp_path):
     host, state, (a, b) = await mirror(tmp_path)
     host.set_entry(stop := kit.entry(kit.state_after(state, StopArray(ARRAY)), 3))
-    await host.members.writer.write_superblocks(stop)
+    await host.write_superblocks(stop)
     other = kit.Host(tmp_path, path_cache=tmp_path / "cache")
     other.entries = host.entries
     await other.members.present()

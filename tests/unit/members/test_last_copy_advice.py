@@ -60,7 +60,7 @@ async def test_a_raid10_is_never_created_anew_around_one_wiped_member(tmp_path):
 async def test_an_adoption_warns_if_the_array_was_exclusive(tmp_path, exclusive):
     host, state, path = await single_copy(tmp_path)
     host.set_entry(commit := kit.entry(replace(state, exclusive=exclusive), 3))
-    await host.members.writer.write_superblocks(commit)
+    await host.write_superblocks(commit)
     builder = RequestBuilder(kit.Host(tmp_path, 1).members, view)
     (request,) = await builder.build_changes(Verb.ADOPT, AdoptArgs("p", (path,), "old", True))
     assert request.warning.endswith("mdcadm --exclusive old") is exclusive

@@ -101,7 +101,7 @@ async def test_commits_follow_each_other_in_ring_and_superblock(
     state = await host.create(kit.create_request(*pair))
     for seq in range(4, 16, 2):
         one = replace(state, updated_s=seq)
-        written, failed = await host.members.writer.write_superblocks(entry(one, seq))
+        written, failed = await host.write_superblocks(entry(one, seq))
         assert (len(written), failed) == (2, ())
     ring = on_disk(pair[0]).rings[0]
     assert [r.seq for r in ring.records] == [8, 10, 12, 14]
@@ -116,10 +116,10 @@ async def test_new_versions_alone_do_not_push_changes_out_of_the_ring(
     state = await host.create(kit.create_request(*pair))
     changed = state_after(state, RemoveRunningNode(ARRAY, kit.INCARNATIONS[1]))
     for seq in range(4, 20, 2):
-        await host.members.writer.write_superblocks(entry(changed, seq))
+        await host.write_superblocks(entry(changed, seq))
         assert [r.seq for r in on_disk(pair[0]).rings[0].records][-2:] == [seq - 2, seq]
     again = state_after(changed, AddRunningNode(ARRAY, kit.INCARNATIONS[1]))
-    await host.members.writer.write_superblocks(entry(again, 20))
+    await host.write_superblocks(entry(again, 20))
     assert [r.seq for r in on_disk(pair[0]).rings[0].records] == [2, 16, 18, 20]
 
 
@@ -128,12 +128,12 @@ async def test_an_old_copy_is_not_written_or_it_would_pass_for_the_real_one(
 ) -> None:
     state = await host.create(kit.create_request(*pair, clean=True))
     old = Path(pair[1]).read_bytes()
-    await host.members.writer.write_superblocks(entry(state, 4))
+    await host.write_superblocks(entry(state, 4))
     Path(pair[1]).write_bytes(old)
     next_writer = Host(Path(pair[0]).parent, 1)
     next_writer.gate.open(2, 1000)
     next_writer.set_entry(entry(state, 4))
-    written, failed = await next_writer.members.writer.write_superblocks(
+    written, failed = await next_writer.write_superblocks(
         entry(state, 2, term=2), CommitVersion(1, 4)
     )
     assert written == (kit.device(0),)
@@ -149,9 +149,9 @@ async def test_an_old_copy_is_not_written_while_the_array_is_stopped(
     state = await host.create(kit.create_request(*pair, clean=True))
     old = Path(pair[1]).read_bytes()
     stopped = state_after(state, StopArray(ARRAY))
-    await host.members.writer.write_superblocks(entry(stopped, 4))
+    await host.write_superblocks(entry(stopped, 4))
     Path(pair[1]).write_bytes(old)
-    _, failed = await host.members.writer.write_superblocks(entry(stopped, 6), CommitVersion(1, 4))
+    _, failed = await host.write_superblocks(entry(stopped, 6), CommitVersion(1, 4))
     assert "an old copy" in failed[0][1].message
     assert Path(pair[1]).read_bytes() == old
 
@@ -164,7 +164,7 @@ async def test_nothing_is_written_to_the_disk_that_took_the_place_of_a_member(
     foreign = bytes(4096) + b"of somebody else" * 100_000
     with Path(pair[1]).open("r+b") as file:
         file.write(foreign)
-    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
+    written, failed = await host.write_superblocks(entry(state, 4))
     assert written == (kit.device(0),) and [device for device, _ in failed] == [kit.device(1)]
     assert Path(pair[1]).read_bytes().startswith(foreign)
 
@@ -180,21 +180,21 @@ async def test_an_old_copy_of_a_member_that_recovers_is_not_written(
         state, FailMember(ARRAY, failed_one, "EIO"), RemoveMember(ARRAY, failed_one)
     )
     host.set_entry(entry(without, 4))
-    await host.members.writer.write_superblocks(entry(without, 4))
+    await host.write_superblocks(entry(without, 4))
     added = AddMember(ARRAY, kit.new_member(pair[1], 2, -1))
     recovering = state_after(without, added)
     nonces = await host.members.claims.write_nonces(2, ARRAY, (added.member,), False)
     assert len(nonces) == 1
-    await host.members.writer.write_superblocks(entry(recovering, 6), CommitVersion(1, 4))
+    await host.write_superblocks(entry(recovering, 6), CommitVersion(1, 4))
     old = Path(pair[1]).read_bytes()
     begun = state_after(recovering, BeginSync(ARRAY, SyncKind.RECOVER))
     serial = begun.last_sync_serial
     further = state_after(begun, Checkpoint(ARRAY, serial, 2048), StopArray(ARRAY))
     host.runs_array = False
-    _, failed = await host.members.writer.write_superblocks(entry(further, 8), CommitVersion(1, 6))
+    _, failed = await host.write_superblocks(entry(further, 8), CommitVersion(1, 6))
     assert failed == ()
     Path(pair[1]).write_bytes(old)
-    _, failed = await host.members.writer.write_superblocks(entry(further, 10), CommitVersion(1, 8))
+    _, failed = await host.write_superblocks(entry(further, 10), CommitVersion(1, 8))
     assert "an old copy" in failed[0][1].message
 
 
@@ -204,14 +204,14 @@ async def test_an_older_superblock_of_a_late_writer_makes_no_old_copy(
     """The rings show that the member has received newer commits than its superblock says."""
     state = await host.create(kit.create_request(*pair, clean=True))
     old = block(pair[1], SUPER_OFFSET_BYTES, BLOCK)
-    await host.members.writer.write_superblocks(entry(state, 4))
+    await host.write_superblocks(entry(state, 4))
     with Path(pair[1]).open("r+b") as file:
         file.seek(SUPER_OFFSET_BYTES)
         file.write(old)
     next_writer = Host(Path(pair[0]).parent, 1)
     next_writer.gate.open(2, 1000)
     next_writer.set_entry(entry(state, 4))
-    written, failed = await next_writer.members.writer.write_superblocks(
+    written, failed = await next_writer.write_superblocks(
         entry(state, 2, term=2), CommitVersion(1, 4)
     )
     assert (len(written), failed) == (2, ())
@@ -221,7 +221,7 @@ async def test_a_closed_write_gate_fails_no_member(host: Host, pair: tuple[str, 
     state = await host.create(kit.create_request(*pair))
     before = [block(path, 0, kit.SIZE_BYTES) for path in pair]
     host.now_ms = 1000
-    assert await host.members.writer.write_superblocks(entry(state, 4)) == ((), ())
+    assert await host.write_superblocks(entry(state, 4)) == ((), ())
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
 
@@ -237,7 +237,7 @@ async def test_the_write_gate_is_checked_right_before_the_superblock(
         return made
 
     monkeypatch.setattr(area, "_write_ring", lease_ends)
-    assert await host.members.writer.write_superblocks(entry(state, 4)) == ((), ())
+    assert await host.write_superblocks(entry(state, 4)) == ((), ())
     assert superblock(pair[0]).events == CommitVersion(1, 2).events
     assert 4 in [on_disk(path).rings[0].newest("array").seq for path in pair]
 
@@ -252,14 +252,14 @@ async def test_the_write_gate_is_checked_right_before_the_ring_record(host, pair
         return real(*args)
 
     monkeypatch.setattr(area, "_write_ring", lease_ends)
-    assert await host.members.writer.write_superblocks(entry(state, 4)) == ((), ())
+    assert await host.write_superblocks(entry(state, 4)) == ((), ())
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
 
 async def test_a_faulty_member_is_left_alone(host: Host, pair: tuple[str, str]) -> None:
     state = await host.create(kit.create_request(*pair, clean=True))
     state = state_after(state, FailMember(ARRAY, kit.device(1), "EIO"))
-    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
+    written, failed = await host.write_superblocks(entry(state, 4))
     assert (written, failed) == ((kit.device(0),), ())
     assert superblock(pair[1]).events == CommitVersion(1, 2).events
     assert superblock(pair[0]).dev_roles[1] == 0xFFFE
@@ -268,7 +268,7 @@ async def test_a_faulty_member_is_left_alone(host: Host, pair: tuple[str, str]) 
 async def test_one_missing_member_fails_alone(host: Host, pair: tuple[str, str]) -> None:
     state = await host.create(kit.create_request(*pair))
     os.unlink(pair[1])
-    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
+    written, failed = await host.write_superblocks(entry(state, 4))
     assert written == (kit.device(0),)
     assert [device for device, _ in failed] == [kit.device(1)]
     assert str(pair[1]) in failed[0][1].message
@@ -280,7 +280,7 @@ async def test_an_exchanged_device_is_never_written(
     state = await host.create(kit.create_request(*pair))
     other = image(tmp_path, "other")
     os.rename(other, pair[1])
-    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
+    written, failed = await host.write_superblocks(entry(state, 4))
     assert written == (kit.device(0),)
     assert "exchanged" in failed[0][1].message
     assert not any(block(pair[1], 0, kit.SIZE_BYTES))
@@ -298,7 +298,7 @@ async def test_a_device_given_away_is_not_taken_back(
     assert "overwritten" in str(await host.members.writer.probe(state, kit.device(0)))
     assert "exchanged" in str(await host.members.writer.clear_own_slot(state, 0))
     host.gate.open(2, 1000)
-    written, failed = await host.members.writer.write_superblocks(entry(state, 2, term=2))
+    written, failed = await host.write_superblocks(entry(state, 2, term=2))
     assert written == () and [type(why) for _, why in failed] == [Overwritten] * 2
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
@@ -310,7 +310,7 @@ async def test_a_new_writer_goes_on_with_its_own_ring(
     next_writer = Host(tmp_path, 1)
     next_writer.gate.open(2, 1000)
     next_writer.set_entry(entry(state))
-    written, failed = await next_writer.members.writer.write_superblocks(entry(state, 2, term=2))
+    written, failed = await next_writer.write_superblocks(entry(state, 2, term=2))
     assert (len(written), failed) == (2, ())
     seen = on_disk(pair[0])
     assert seen.all_problems == ()
@@ -325,11 +325,11 @@ async def test_an_older_commit_never_replaces_a_newer_superblock(
     later = Host(tmp_path, 1)
     later.gate.open(5, 1000)
     later.set_entry(entry(state))
-    await later.members.writer.write_superblocks(entry(state, 2, term=5))
+    await later.write_superblocks(entry(state, 2, term=5))
     late = Host(tmp_path)
     late.set_entry(entry(state))
     with pytest.raises(MembersError, match=r"this cluster has lost commits"):
-        await late.members.writer.write_superblocks(entry(state, 4))
+        await late.write_superblocks(entry(state, 4))
     assert superblock(pair[0]).events == CommitVersion(5, 2).events
 
 
@@ -338,7 +338,7 @@ async def test_a_torn_superblock_is_written_again(
 ) -> None:
     state = await host.create(kit.create_request(*pair))
     patch(pair[0], SUPER_OFFSET_BYTES + 300, b"\xff" * 64)
-    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
+    written, failed = await host.write_superblocks(entry(state, 4))
     assert (len(written), failed) == (2, ())
     assert on_disk(pair[0]).all_problems == ()
 
@@ -351,9 +351,7 @@ async def test_torn_superblocks_of_all_members_are_written_again_after_a_restart
         patch(path, SUPER_OFFSET_BYTES + 200, b"\xff" * 8)
     again = Host(tmp_path)
     again.set_entry(entry(state))
-    written, failed = await again.members.writer.write_superblocks(
-        entry(state, 4), CommitVersion(1, 2)
-    )
+    written, failed = await again.write_superblocks(entry(state, 4), CommitVersion(1, 2))
     assert (len(written), failed) == (2, ())
     assert [on_disk(path).all_problems for path in pair] == [(), ()]
 
@@ -370,7 +368,7 @@ async def test_damaged_headers_do_not_cost_the_bits_behind_them(
     again = Host(tmp_path)
     again.set_entry(entry(state))
     await again.members.registry.scan()
-    _, failed = await again.members.writer.write_superblocks(entry(state, 4))
+    _, failed = await again.write_superblocks(entry(state, 4))
     assert failed == ()
     assert block(pair[0], at, 16) == b"\x5a" * 16
     assert on_disk(pair[0]).all_problems == ()
@@ -384,7 +382,7 @@ async def test_no_write_hides_a_foreign_one(host, pair, part):
     at = SUPER_OFFSET_BYTES if part == "superblock" else header(pair[0]).area.offset_bytes
     patch(pair[0], at, bytes(BLOCK if part == "superblock" else 2 * BLOCK))
     before = Path(pair[0]).read_bytes()
-    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
+    written, failed = await host.write_superblocks(entry(state, 4))
     assert (written, [type(why) for _, why in failed]) == ((kit.device(1),), [Overwritten])
     assert Path(pair[0]).read_bytes() == before
 
@@ -395,19 +393,19 @@ async def test_a_disk_that_a_former_writer_has_claimed_waits_for_it(tmp_path, ho
     first = entry(state_after(None, change), 2, term=2)
     successor = Host(tmp_path, 1)
     successor.gate.open(2, 1000)
-    written, failed = await successor.members.writer.write_superblocks(first, late_writes=True)
+    written, failed = await successor.write_superblocks(first, late_writes=True)
     assert (written, [type(why) for _, why in failed]) == ((), [StillClaimed] * 2)
-    assert (await successor.members.writer.write_superblocks(first))[1] == ()
+    assert (await successor.write_superblocks(first))[1] == ()
 
 
 async def test_the_node_table_follows_who_runs_it(host: Host, pair: tuple[str, str]) -> None:
     state = await host.create(kit.create_request(*pair))
     state = state_after(state, RemoveRunningNode(ARRAY, kit.INCARNATIONS[1]))
-    await host.members.writer.write_superblocks(entry(state, 4))
+    await host.write_superblocks(entry(state, 4))
     assert [n.bitmap_slot for n in header(pair[0]).nodes] == [0, None, 2]
     assert header(pair[0]).generation == 2
     state = state_after(state, AddRunningNode(ARRAY, kit.INCARNATIONS[1]))
-    await host.members.writer.write_superblocks(entry(state, 6))
+    await host.write_superblocks(entry(state, 6))
     assert [n.voter_index for n in header(pair[0]).nodes] == [0, 1, 2]
     assert [n.bitmap_slot for n in header(pair[0]).nodes] == [0, 1, 2]
 
@@ -418,7 +416,7 @@ async def test_an_invalid_cluster_state_fails_no_member(host: Host, pair: tuple[
     for cluster in (ClusterState("", "lab", ()), ClusterState(str(kit.CLUSTER), "lab", ())):
         host.entries["cluster"] = replace(known, state=cluster)
         with pytest.raises(MembersError):
-            await host.members.writer.write_superblocks(entry(state, 4))
+            await host.write_superblocks(entry(state, 4))
     assert superblock(pair[0]).events == CommitVersion(1, 2).events
 
 
@@ -475,7 +473,7 @@ async def test_a_former_writers_claim_does_not_block_a_new_one(
         await host.members.claims.write_nonces(9, ARRAY, change.members, False), Refusal
     )
     host.now_ms = 1000  # The writer's lease ends.
-    assert await host.members.writer.write_superblocks(entry(state_after(None, change))) == ((), ())
+    assert await host.write_superblocks(entry(state_after(None, change))) == ((), ())
     nonces = await Host(tmp_path, 1).members.claims.write_nonces(9, ARRAY, change.members, False)
     claims = [DeviceClaim(device, "", value) for device, value in nonces]
     assert (await host.members.verifier.prepare(claims)).missing == ()
@@ -576,7 +574,7 @@ async def test_a_creation_cut_short_by_a_power_cut_is_completed(
     made = await interrupted_creation(host, *pair)
     again = Host(tmp_path, 1)
     again.set_entry(made)
-    written, failed = await again.members.writer.write_superblocks(made)
+    written, failed = await again.write_superblocks(made)
     assert (len(written), failed) == (2, ())
     assert [on_disk(path).all_problems for path in pair] == [(), ()]
     assert not any(block(pair[0], NONCE_OFFSET_BYTES))
@@ -592,7 +590,7 @@ async def test_an_interrupted_creation_skips_a_reused_device(
     again = Host(tmp_path, 1)
     again.set_entry(made)
     for asked in (host, again):  # Only `host` remembers the device's path.
-        written, failed = await asked.members.writer.write_superblocks(made)
+        written, failed = await asked.write_superblocks(made)
         assert written == (kit.device(0),) and len(failed) == 1
     found = await again.members.verifier.prepare([DeviceClaim(kit.device(1), "", b"")])
     assert "since been used for something else" in found.missing[0][1]
@@ -606,7 +604,7 @@ async def test_an_interrupted_creation_skips_a_cloned_device(
     shutil.copyfile(pair[1], tmp_path / "copy")
     again = Host(tmp_path, 1)
     again.set_entry(made)
-    written, _ = await again.members.writer.write_superblocks(made)
+    written, _ = await again.write_superblocks(made)
     assert written == (kit.device(0),)
 
 
@@ -616,11 +614,11 @@ async def test_an_image_from_before_the_first_superblock_is_an_old_copy(
     made = await interrupted_creation(host, *pair)
     marked = Path(pair[1]).read_bytes()
     host.set_entry(made)
-    await host.members.writer.write_superblocks(made)
+    await host.write_superblocks(made)
     Path(pair[1]).write_bytes(marked)
     again = Host(tmp_path, 1)
     again.set_entry(made)
-    written, failed = await again.members.writer.write_superblocks(made, made.version)
+    written, failed = await again.write_superblocks(made, made.version)
     assert written == (kit.device(0),) and "an old copy" in failed[0][1].message
 
 
@@ -672,7 +670,7 @@ async def test_a_disk_with_newer_data_needs_force(host: Host, pair: tuple[str, s
     """The array was adopted from its failed member, so the good member may hold newer data."""
     state = await host.create(kit.create_request(*pair, clean=True))
     failed = state_after(state, FailMember(ARRAY, kit.device(1), "EIO"))
-    await host.members.writer.write_superblocks(entry(failed, 4))
+    await host.write_superblocks(entry(failed, 4))
     for number, why in ((0, "it may have newer data"), (1, "")):
         left = replace(state, members=(state.members[1 - number],))
         new = replace(kit.new_member(pair[number], number, -1), device=kit.device(7))
@@ -727,7 +725,7 @@ async def test_a_new_member_of_a_running_array(
     new = kit.new_member(third, 2, -1)
     assert not isinstance(await host.members.claims.write_nonces(2, ARRAY, (new,), False), Refusal)
     state = state_after(state, AddMember(ARRAY, new))
-    written, failed = await host.members.writer.write_superblocks(entry(state, 4))
+    written, failed = await host.write_superblocks(entry(state, 4))
     assert (len(written), failed) == (3, ())
     assert on_disk(third).all_problems == () and superblock(third).role == 0xFFFF
 
@@ -789,7 +787,7 @@ async def test_a_member_that_comes_back_shows_its_newest_commit(
     """The newest commit counts even if a former writer's late write restored an old superblock."""
     state = await host.create(kit.create_request(*pair, clean=True))
     old = block(pair[1], SUPER_OFFSET_BYTES)
-    await host.members.writer.write_superblocks(entry(state, 4))
+    await host.write_superblocks(entry(state, 4))
     failed = apply_change(
         state, FailMember(ARRAY, kit.device(1), "EIO"), others=(), on_members=CommitVersion(1, 4)
     )
@@ -810,7 +808,7 @@ async def test_a_late_prepare_after_the_commit_loses_no_member(
     claims = await claims_of(host, *pair)
     state = state_after(None, kit.create_request(*pair), runners=kit.INCARNATIONS)
     host.set_entry(entry(state))
-    assert await host.members.writer.write_superblocks(entry(state)) != ((), ())
+    assert await host.write_superblocks(entry(state)) != ((), ())
     assert len((await host.members.verifier.prepare(claims)).missing) == 2
     assert [host.members.registry.path_of(kit.device(n)) for n in range(2)] == list(pair)
 
@@ -893,7 +891,7 @@ async def test_a_hanging_device_delays_only_itself(
 
     monkeypatch.setattr(area, "write_member", hang)
     try:
-        writing = asyncio.create_task(host.members.writer.write_superblocks(entry(state, 4)))
+        writing = asyncio.create_task(host.write_superblocks(entry(state, 4)))
         await wait_until(lambda: begun == set(pair) and host.members.workers.running_calls == 1)
         with monkeypatch.context() as patch:  # A device's deadline has a clock of its own.
             later = SimpleNamespace(monotonic=lambda: time.monotonic() + LIMIT_S)
@@ -902,12 +900,12 @@ async def test_a_hanging_device_delays_only_itself(
             written, failed = await writing
         assert written == (kit.device(0),)
         assert f"no answer within {LIMIT_MS} ms" in failed[0][1].message
-        written, failed = await host.members.writer.write_superblocks(entry(state, 6))
+        written, failed = await host.write_superblocks(entry(state, 6))
         assert written == (kit.device(0),) and host.members.workers.running_calls == 1
     finally:
         go.set()
         await host.members.workers.wait_idle()
-    written, failed = await host.members.writer.write_superblocks(entry(state, 8))
+    written, failed = await host.write_superblocks(entry(state, 8))
     assert (len(written), failed) == (2, ())
 
 
@@ -915,9 +913,9 @@ async def test_the_header_follows_the_size(host: Host, pair: tuple[str, str]) ->
     state = replace(await host.create(kit.create_request(*pair, clean=True)), running=(), slots=())
     small = replace(state, size_sectors=2048)
     grown = state_after(small, SetSize(ARRAY, 4096))
-    await host.members.writer.write_superblocks(entry(small, 4))
+    await host.write_superblocks(entry(small, 4))
     assert [header(path).bitmap_covered_sectors for path in pair] == [2048, 2048]
-    await host.members.writer.write_superblocks(entry(grown, 6))
+    await host.write_superblocks(entry(grown, 6))
     for path in pair:
         assert header(path).bitmap_covered_sectors == 4096
         found = on_disk(path)

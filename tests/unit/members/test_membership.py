@@ -62,7 +62,7 @@ class Pair:
 
     async def commit(self, host, state, seq=4):
         host.set_entry(entry := kit.entry(state, seq))
-        _, failed = await host.members.writer.write_superblocks(entry)
+        _, failed = await host.write_superblocks(entry)
         return {device: type(verdict) for device, verdict in failed}
 
     async def erase(self, path):

@@ -133,7 +133,7 @@ async def test_newer_metadata_on_a_member_is_not_overwritten(module, tmp_path, m
         state = await host.create(kit.create_request(*paths))
     before = [Path(path).read_bytes() for path in paths]
     host.gate.open(2, 1000)
-    written, failed = await host.members.writer.write_superblocks(kit.entry(state, term=2))
+    written, failed = await host.write_superblocks(kit.entry(state, term=2))
     assert not written
     assert ["upgrade mdcluster" in why.message for _, why in failed] == [True, True]
     assert [Path(path).read_bytes() for path in paths] == before

@@ -37,7 +37,7 @@ def entry(seq: int, state: ArrayState, *proposals: str) -> Entry:
 
 
 def changes(*known: Entry) -> ChangeReporter:
-    return ChangeReporter(known, lambda: NAMES, lambda: BOOTS)
+    return ChangeReporter(known, lambda: NAMES, lambda: BOOTS, lambda *_: None)
 
 
 def test_the_event_names_the_difference_and_the_proposer(events: Events) -> None:

@@ -13,7 +13,7 @@ import pytest
 from mdcluster.config.settings import DriverSettings, Paths, Settings
 from mdcluster.core.events import ShutdownRequested
 from mdcluster.core.model.array import ArrayState, MemberState
-from mdcluster.core.model.changes import FailMember
+from mdcluster.core.model.changes import FailMember, FailureKind
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.md.embedded.driver import EmbeddedDriver
@@ -24,6 +24,7 @@ from mdcluster.md.results import DriverError
 from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.write_gate import WriteGate
 from tests.nbd_client import NbdClient
+from tests.support.md_builders import ignore, make_embedded_driver
 from tests.support.single_node import BLOCK, TIMEOUT_S, TIMING, SingleNode, write
 from tests.unit.md.driver_suite import wait_until
 from tests.unit.members.kit import ARRAY, INCARNATIONS, create_request, device, state_after
@@ -50,7 +51,7 @@ class PersistentDriver(EmbeddedDriver):
             for member in self.status(array).members:
                 if member.blocked or member.unacknowledged_errors:
                     for listener in self._listeners:
-                        listener.member_failed(array, member.device, "still held")
+                        listener.member_failed(array, member.device, "still held", FailureKind.NONE)
 
     async def close(self) -> None:
         """Leave the arrays running."""
@@ -62,11 +63,12 @@ class Boot:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.faults = FaultInjector()
-        self.md = PersistentDriver(
+        self.md = make_embedded_driver(
             folder,
             WriteGate().check,
             write_deadline_ms=TIMING.write_deadline_ms,
             injector=self.faults,
+            kind=PersistentDriver,
         )
         self.daemon: SingleNode | None = None
         self.client: NbdClient | None = None
@@ -210,11 +212,12 @@ async def test_a_slot_is_cleared_only_if_it_was_given_to_this_very_process(
     tmp_path: Path, known: bool, cleared: list[int]
 ) -> None:
     state, slots = state_after(None, create_request("a", "b"), runners=INCARNATIONS), FakeMembers()
-    driver = EmbeddedDriver(tmp_path, WriteGate().check)
+    driver = make_embedded_driver(tmp_path, WriteGate().check)
     arrays = LocalArrays(
         INCARNATIONS[0],
         driver,
         slots,  # type: ignore[arg-type]
+        spectator=False,
         known=(state,) if known else (),
     )
     with pytest.raises(DriverError, match="not found on this node"):
@@ -224,7 +227,12 @@ async def test_a_slot_is_cleared_only_if_it_was_given_to_this_very_process(
 
 def opened(folder: Path, kind: str) -> OpenedDriver:
     paths = Paths(run_dir=folder, nbd_dir=folder / "nbd")
-    return open_driver(Settings(driver=DriverSettings(kind=kind), paths=paths), WriteGate().check)
+    return open_driver(
+        Settings(driver=DriverSettings(kind=kind), paths=paths),
+        WriteGate().check,
+        lambda: True,
+        ignore,
+    )
 
 
 def test_each_process_of_the_embedded_driver_is_a_incarnation(tmp_path: Path) -> None:

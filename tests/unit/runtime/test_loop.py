@@ -33,6 +33,7 @@ from mdcluster.core.model.changes import RemoveVoter
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.errors import MdclusterError
+from mdcluster.fence.watchdog.device import NoWatchdog
 from mdcluster.runtime import observe
 from mdcluster.runtime.journal.store import Record, StoreError
 from mdcluster.runtime.loop import CODEC, Runtime
@@ -161,7 +162,13 @@ async def test_a_stall_is_reported_once(tmp_path: Path) -> None:
     now_ms = [1000]
     core = rig.core
     runtime = Runtime(
-        ME, core, rig.gate, rig.store, stall_threshold_ms=400, clock_ms=lambda: now_ms[0]
+        ME,
+        core,
+        rig.gate,
+        rig.store,
+        watchdog=NoWatchdog(),
+        stall_threshold_ms=400,
+        clock_ms=lambda: now_ms[0],
     )
     told: list[observe.EventFields] = []
 
@@ -186,7 +193,13 @@ async def test_a_core_without_a_timer_is_not_reported_as_stalled(tmp_path: Path)
     rig = Rig(tmp_path)
     now_ms = [1000]
     runtime = Runtime(
-        ME, rig.core, rig.gate, rig.store, stall_threshold_ms=400, clock_ms=lambda: now_ms[0]
+        ME,
+        rig.core,
+        rig.gate,
+        rig.store,
+        watchdog=NoWatchdog(),
+        stall_threshold_ms=400,
+        clock_ms=lambda: now_ms[0],
     )
     late_ms: list[object] = []
 

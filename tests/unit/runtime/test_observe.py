@@ -62,7 +62,7 @@ def test_repeated_log_lines_are_rate_limited(
     now_s = [100.0]
     monkeypatch.setattr("mdcluster.runtime.observe.time.monotonic", lambda: now_s[0])
     caplog.set_level(logging.INFO)
-    log = observe.EventLogger()
+    log = observe.EventLogger(lambda _: None)
     log.set_node_name(NodeId("1234"), "beta")
     for _ in range(5):
         observe.notify("apply_failed", {"node": "1234"})

@@ -45,7 +45,7 @@ class CommittedArray:
         kept = {number: Path(self.paths[number]).read_bytes() for number in skip}
         made = replace(entry(state), version=self.version)
         self.host.set_entry(made)
-        asyncio.run(self.host.members.writer.write_superblocks(made))
+        asyncio.run(self.host.write_superblocks(made))
         for number, raw in kept.items():
             Path(self.paths[number]).write_bytes(raw)
 

@@ -21,6 +21,7 @@ from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.results import DriverError
 from mdcluster.metadata.bitmap_slot import strip_header
+from tests.support.md_builders import make_kernel_driver
 from tests.unit.md.driver_lab import DriverLab
 from tests.unit.md.driver_suite import (
     ARRAY,
@@ -244,7 +245,7 @@ class KernelLab(DriverLab[KernelDriver]):
 
     def new_driver(self, hold_deadline_ms: int = 60_000) -> KernelDriver:
         """Return a driver as a new daemon would create it, before it has inherited any array."""
-        return KernelDriver(
+        return make_kernel_driver(
             self.check_gate,
             write_deadline_ms=60_000,
             suspend_deadline_ms=hold_deadline_ms,

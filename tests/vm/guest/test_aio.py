@@ -60,7 +60,7 @@ def test_a_killed_daemon_counts_as_gone_only_when_its_writes_have_ended(disks, t
 
 async def test_an_error_fails_only_its_own_request(disks, monkeypatch):
     disks.set(0, "bad_data")
-    settings = IoSettings(10_000, TimedOutWrites(), None, lambda: True)
+    settings = IoSettings(10_000, TimedOutWrites(), None, lambda: True, lambda *_: None)
     member = await MemberIo.open(disks.path(0), settings, read_only=False)
     results, run = [], aio.Context.run
 

@@ -21,7 +21,7 @@ def disk(tmp_path: Path) -> Iterator[str]:
 
 
 async def opened(path: str, *, alone: bool) -> MemberIo:
-    settings = IoSettings(10_000, TimedOutWrites(), None, lambda: alone)
+    settings = IoSettings(10_000, TimedOutWrites(), None, lambda: alone, lambda *_: None)
     return await MemberIo.open(path, settings, read_only=False)
 
 

@@ -32,10 +32,10 @@ from mdcluster.md.kernel.selftest.fixtures import (
     run_tool,
     write,
 )
-from mdcluster.md.kernel.watch.array_watcher import ArrayWatcher
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata.bitmap_slot import strip_header
 from mdcluster.metadata.superblock import SECTOR
+from tests.support.md_builders import make_watcher
 
 SIZE_SECTORS = 32768
 END = DATA_OFFSET_SECTORS + SIZE_SECTORS
@@ -432,7 +432,7 @@ def test_guarded_activation_unblocks_no_failed_write(make: Make, rule: bool) -> 
             threading.Thread(target=count_up, args=(bench, n, acknowledged, ended), daemon=True)
             for n in range(WRITES)
         ]
-        watch = ArrayWatcher(bench.array, lambda *_: None)
+        watch = make_watcher(bench.array, lambda *_: None)
         if rule:
             watch.start()
         else:

@@ -24,7 +24,7 @@ from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.driver.arrays import Arrays
 from mdcluster.md.kernel.driver.calls import Threads
 from mdcluster.md.kernel.error_gates.gates import ErrorGates
-from mdcluster.md.kernel.error_gates.state import GatePhase, GatePolicy
+from mdcluster.md.kernel.error_gates.state import GatePhase
 from mdcluster.md.kernel.linux.sysfs import SYS
 from mdcluster.md.kernel.sync.operation import next_dirty
 from mdcluster.md.scrub import Scrub
@@ -42,13 +42,13 @@ class KernelDriver:
         self,
         check_write_gate: GateCheck,
         *,
+        gates: ErrorGates,
         write_deadline_ms: int = 10_000,
         suspend_deadline_ms: int = 5_000,
         takeover_dir: Path = Path("/run/mdcluster"),
         sysfs_root: Path = SYS,
-        gates: ErrorGates | None = None,
     ) -> None:
-        self._gates = gates or ErrorGates(GatePolicy(), enabled=False)
+        self._gates = gates
         self._check_write_gate = check_write_gate
         threads = Threads(write_deadline_ms, suspend_deadline_ms)
         self._arrays = Arrays(threads, self._gates, takeover_dir, sysfs_root)

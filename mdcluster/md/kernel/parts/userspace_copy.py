@@ -48,7 +48,7 @@ def copy_range(
     check: Callable[[], None],
     kind: SyncKind,
     known_unreadable: Ranges,
-    scrub: Scrub | None = None,
+    scrub: Scrub,
 ) -> tuple[int, int, Ranges]:
     """Copy the array sectors `span` durably from the best in-sync copy to the other copies.
 
@@ -60,7 +60,7 @@ def copy_range(
     Return the number of sectors processed, the number that REPAIR or CHECK found different, and the
     ranges that no member could supply. Raise MemberIoError if a member's I/O fails.
     """
-    written, scrub = table.members_with_role, scrub or Scrub()
+    written = table.members_with_role
     poisoned = ranges.union(known_unreadable, *(member.poisoned for member in written))
     copied = different = 0
     unreadable: Ranges = ()

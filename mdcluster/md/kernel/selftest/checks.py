@@ -35,6 +35,8 @@ from mdcluster.md.kernel.selftest.fixtures import (
 )
 from mdcluster.md.kernel.sync.operation import KernelSync
 from mdcluster.md.results import ArrayBusyError, DriverError
+from mdcluster.md.scrub import Scrub
+from mdcluster.md.thin.map_policy import MapPolicy
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata.bitmap_slot import strip_header
 from mdcluster.metadata.superblock import SECTOR
@@ -293,7 +295,8 @@ def marked_chunks_are_copied(trial_array: TrialArray) -> str:
     on_disk = [list(raw.extents(bits, 4096)) for bits in slots]
     if not all({c for lo, hi in found for c in range(lo, hi)} >= set(chunks) for found in on_disk):
         raise UnexpectedBehaviourError(f"bitmap_set_bits {chunks} is not on the members: {on_disk}")
-    sync = KernelSync(array, SyncKind.RESYNC, 0, lambda: None)
+    scrub = Scrub(None, None, None, MapPolicy(lambda: True))
+    sync = KernelSync(array, SyncKind.RESYNC, 0, lambda: None, scrub, is_crash_repair=False)
     sync.start()
     sync.copy_up_to(SIZE_SECTORS)
     sync.stop()

@@ -91,11 +91,11 @@ class KernelSync:
         kind: SyncKind,
         position_sectors: int,
         check_write_gate: GateCheck,
-        scrub: Scrub | None = None,
+        scrub: Scrub,
         *,
-        is_crash_repair: bool = False,
+        is_crash_repair: bool,
     ) -> None:
-        self._scrub = scrub or Scrub()
+        self._scrub = scrub
         self._rules = self._scrub.rules(kind)
         self._action = _ACTIONS[kind]
         self._located_windows = 0

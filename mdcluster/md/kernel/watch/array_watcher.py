@@ -67,10 +67,10 @@ class ArrayWatcher:
         self,
         array: KernelArray,
         report_failure: FailureCallback,
-        report_bad_sectors: Callable[[Ranges, DeviceId | None], None] = lambda *_: None,
-        thread: PollThread | None = None,
+        report_bad_sectors: Callable[[Ranges, DeviceId | None], None],
+        thread: PollThread,
         *,
-        on_foreign_stop: Callable[[], None] = lambda: None,
+        on_foreign_stop: Callable[[], None],
     ) -> None:
         self._array = array
         self._report_bad_sectors = report_bad_sectors
@@ -79,7 +79,7 @@ class ArrayWatcher:
         self._reported_failures: dict[DeviceId, tuple[AttachedMember, FailureKind, int]] = {}
         self._closing = threading.Event()
         self._had_first_write = False
-        self._poll_thread = thread or PollThread()
+        self._poll_thread = thread
         self._health_files = _HealthFiles(array)
         self._failure_job = Routine(self._check_members)
         self._write_pending_job = Routine(self._handle_write_pending)

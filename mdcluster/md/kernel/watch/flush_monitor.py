@@ -38,7 +38,7 @@ class FlushMonitor:
         arrays: Callable[[], Iterable[KernelArray]],
         report_failure: Callable[[ArrayId, DeviceId, str], None],
         deadline_ms: int,
-        reload_gates: Callable[[KernelArray], Awaitable[None]] | None = None,
+        reload_gates: Callable[[KernelArray], Awaitable[None]],
     ) -> None:
         self._reload_gates = reload_gates
         self._arrays = arrays
@@ -94,7 +94,7 @@ class FlushMonitor:
             self._report_failure(array.md.state.uuid, member.device, why)
 
     async def _reload_gate(self, array: KernelArray, member: AttachedMember) -> None:
-        if self._reload_gates is None or array.table.io_waits_at_gate:
+        if array.table.io_waits_at_gate:
             return
         log.warning("%s has turned its write cache on; reloading its error gate", member.path)
         try:

@@ -11,8 +11,8 @@ from mdcluster.core.rules.copies.reads import sync_sources
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.copies.survivors import split_warning
 from mdcluster.core.rules.sync import mismatches
-from mdcluster.md.scrub import Scrub
 from mdcluster.status import unfinished
+from tests.support.md_builders import make_scrub
 from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, device
 
@@ -105,7 +105,7 @@ def test_a_check_without_a_member_of_the_majority_keeps_its_vote(found, source):
 def test_a_new_member_may_be_the_trusted_disk_if_that_was_removed(number):
     out = changes.FailMember(ARRAY, device(number), ""), changes.RemoveMember(ARRAY, device(number))
     state = after(TRUST, *out, ADD)
-    rules = Scrub(copies=Copies(state)).rules(SyncKind.RECOVER)
+    rules = make_scrub(copies=Copies(state)).rules(SyncKind.RECOVER)
     assert rules.worth_saving(state.member(device(3))) == ((0, state.size_sectors),) * number
     assert bool(rules.permit_copy((0, 8))) != bool(number)
 
@@ -171,7 +171,7 @@ def test_a_vote_counts_behind_more_ties_than_the_list_holds(steps, one_by_one):
 def test_a_repair_of_two_members_keeps_the_vote_of_a_lost_third_when_it_continues():
     lost = changes.FailMember(ARRAY, device(2), "", rewritten=True)
     state = after(CHECK, FULL_LIST, lost, REPAIR, checkpoint, *INTERRUPT, RESUME, count=3)
-    rules = Scrub(mismatches.repair_policy(state), copies=Copies(state)).rules(SyncKind.REPAIR)
+    rules = make_scrub(mismatches.repair_policy(state), copies=Copies(state)).rules(SyncKind.REPAIR)
     assert (
         rules.choose(3000, list(zip(state.in_sync, (b"damage", b"data"), strict=True))) == b"data"
     )

@@ -61,12 +61,12 @@ class Site:
             reserve_all_members=False,
             make_lun=lambda path: FakeLun(self.disks[Path(path).resolve().name], me.node, path),
         )
-        MemberReservations(keys, host.members.registry)
+        MemberReservations(keys, host.members.registry, cluster=host.members.access.cluster)
         return keys
 
     async def commit(self, seq):
         self.owner.set_entry(entry := kit.entry(self.state, seq))
-        await self.owner.members.writer.write_superblocks(entry)
+        await self.owner.write_superblocks(entry)
         self.on_members = entry.version
 
     def map(self, name):

@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -88,7 +88,7 @@ def test_a_reserved_disk_without_a_size_counts_as_locked(tmp_path, monkeypatch, 
 
 async def test_a_standby_searches_for_a_member_but_not_at_every_poll():
     registry = SimpleNamespace(path_of={"d1": "/d1"}.get, disks_in_use=dict, scan=AsyncMock())
-    reservations = MemberReservations(AsyncMock(), registry)
+    reservations = MemberReservations(AsyncMock(), registry, cluster=Mock())
     for members in ({"d1"}, {"d1", "d2"}, {"d1", "d2"}):
         await reservations._find_unseen(members)
     registry.scan.assert_awaited_once_with(only={"d2"})

@@ -33,11 +33,10 @@ from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
 from mdcluster.core.writer.sync.job import SyncJob
 from mdcluster.core.writer.sync.windows import resume_point
-from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose
-from mdcluster.md.plan import Step, plan, run_steps
+from mdcluster.md.plan import Step, no_hook, plan, run_steps
 from mdcluster.md.results import DriverError
-from mdcluster.md.scrub import Scrub
+from tests.support.md_builders import make_embedded_driver, make_scrub
 from tests.unit.md.driver_suite import ARRAY, BLOCK, SECTOR, wait_until
 from tests.unit.md.embedded.shared_disks import (
     DataModel,
@@ -56,7 +55,7 @@ class Host:
     def __init__(self, node: str, boot: int, folder: Path) -> None:
         self.incarnation = Incarnation(NodeId(node), f"boot{boot}")
         self.faults = FaultInjector()
-        self.driver = EmbeddedDriver(
+        self.driver = make_embedded_driver(
             folder,
             lambda: None,
             write_deadline_ms=10**6,
@@ -99,7 +98,7 @@ class Host:
             now.on_slot_zeroed(SlotZeroed(ARRAY, effect.incarnation, ""))
         elif isinstance(effect, e.StartSync):
             with suppress(DriverError):  # The first `LimitSync` reports the error.
-                scrub = Scrub(effect.repair, copies=Copies(state))
+                scrub = make_scrub(effect.repair, copies=Copies(state))
                 await driver.begin_sync(ARRAY, effect.kind, effect.position_sectors, scrub)
         elif isinstance(effect, e.LimitSync):
             now.on_sync_reached(await self._copy(effect))
@@ -195,7 +194,7 @@ class Hosts:
         slot = self.state.slot_of(host.incarnation)
         if slot is not None and not host.runs_array:
             self.disks.zero_slot(self.state, slot.index)
-        await run_steps(host.driver, self._plan(host))
+        await run_steps(host.driver, self._plan(host), no_hook)
         assert self._plan(host) == ()
 
     def _plan(self, host: Host) -> tuple[Step, ...]:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.md.plan import plan, run_steps
+from mdcluster.md.plan import no_hook, plan, run_steps
 from tests.unit.md.absent_member_suite import AbsentMemberSuite
 from tests.unit.md.driver_suite import ARRAY, SLOT_SECTORS, DriverSuite, array, device, member
 from tests.unit.md.embedded_lab import EmbeddedLab
@@ -34,7 +34,9 @@ async def test_plans_are_carried_out_by_the_real_driver(lab: EmbeddedLab) -> Non
     for target in states:
         status = lab.driver.status(ARRAY) if lab.driver.arrays() else None
         await run_steps(
-            lab.driver, plan(status, target, me, paths, slot_offset_sectors=SLOT_SECTORS[0])
+            lab.driver,
+            plan(status, target, me, paths, slot_offset_sectors=SLOT_SECTORS[0]),
+            no_hook,
         )
         status = lab.driver.status(ARRAY) if lab.driver.arrays() else None
         assert plan(status, target, me, paths, slot_offset_sectors=SLOT_SECTORS[0]) == ()

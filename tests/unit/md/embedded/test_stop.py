@@ -8,7 +8,7 @@ import pytest
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.md.embedded.nbd.protocol import NbdError
 from mdcluster.md.io.faults import Direction, IoPurpose
-from mdcluster.md.plan import Start, Stop, run_steps
+from mdcluster.md.plan import Start, Stop, no_hook, run_steps
 from mdcluster.md.results import ArrayBusyError, DriverError
 from tests.nbd_client import NbdClient, NbdConnectError, NbdDisconnectedError
 from tests.unit.md.driver_suite import (
@@ -183,7 +183,7 @@ async def test_a_stop_waits_for_a_late_write(
         await lab.fail_and_unblock(device(1))
         await lab.driver.remove(ARRAY, device(1))
         await asyncio.wait_for(write, TIMEOUT_S)
-    stop = asyncio.create_task(run_steps(lab.driver, (Stop(ARRAY),)))
+    stop = asyncio.create_task(run_steps(lab.driver, (Stop(ARRAY),), no_hook))
     await wait_until(lambda: "not stopped yet" in caplog.text)
     done, _ = await asyncio.wait({stop}, timeout=0.3)
     assert not done and lab.driver.arrays() == (ARRAY,)

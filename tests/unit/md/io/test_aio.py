@@ -42,7 +42,7 @@ def image(tmp_path):
     return tmp_path / "member"
 
 
-async def opened(image, before_write=None, *, read_only=False):
+async def opened(image, before_write=lambda *_: None, *, read_only=False):
     settings = IoSettings(600_000, TimedOutWrites(), None, lambda: True, before_write)
     return await MemberIo.open(str(image), settings, read_only=read_only)
 

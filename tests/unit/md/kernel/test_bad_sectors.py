@@ -22,9 +22,9 @@ from mdcluster.md.kernel.error_gates.read_errors import (
     ReadErrorPasses,
 )
 from mdcluster.md.kernel.poll_thread import PollThread, _Poller
-from mdcluster.md.kernel.watch.array_watcher import ArrayWatcher
 from mdcluster.md.raid import Geometry, geometry_of
 from mdcluster.md.results import DriverError
+from tests.support.md_builders import make_watcher
 from tests.unit.md import driver_suite
 
 OFFSET, SIZE = 16, 2048
@@ -292,7 +292,7 @@ def test_only_an_in_sync_members_list_of_bad_blocks_causes_another_report():
     array.table.members, array.table.in_sync_members = {"0": source, "1": target}, [source]
     array.md.state = listed = replace(driver_suite.array(), unreadable=((8, 16),))
     array.bad_blocks.rewritten_bad_ranges.return_value = listed.unreadable
-    watcher = ArrayWatcher(array, Mock(), report)
+    watcher = make_watcher(array, Mock(), report)
     for changed, left, reports in ((source, ((8, 8),), 1), (target, (), 1), (source, (), 2)):
         changed.dir.bad_blocks = left
         watcher._report_rewritten_sectors()

@@ -26,7 +26,6 @@ from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_file import TakeoverFile, read_takeover_file
 from mdcluster.md.kernel.driver.calls import Threads
-from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.md.kernel.driver.running import RunningArray
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGate, ErrorGates
 from mdcluster.md.kernel.error_gates.state import GateEvent, GatePhase, GatePolicy, GatePosition
@@ -39,10 +38,15 @@ from mdcluster.md.kernel.parts import userspace_copy as kernel_copy
 from mdcluster.md.kernel.parts.local_slot import LocalBitmapSlot
 from mdcluster.md.kernel.sync.operation import KernelSync
 from mdcluster.md.kernel.watch import array_watcher as kernel_watch
-from mdcluster.md.kernel.watch.array_watcher import ArrayWatcher
 from mdcluster.md.results import DriverError, HungError, MemberStatus
-from mdcluster.md.scrub import Scrub
 from mdcluster.scheduling.workers import IoTimeoutError
+from tests.support.md_builders import (
+    make_kernel_array,
+    make_kernel_driver,
+    make_kernel_sync,
+    make_scrub,
+    make_watcher,
+)
 from tests.unit.md.driver_suite import (
     ARRAY,
     CHUNK_SECTORS,
@@ -105,7 +109,7 @@ class FakeMd:
     def kernel_array(self, root: Path, *, read_only: bool = False, state=None) -> KernelArray:
         """Return the driver's `KernelArray` for this sysfs tree, with all members attached."""
         state = state or array()
-        found = KernelArray(state, read_only=read_only, notes_dir=root / "run", root=root)
+        found = make_kernel_array(state, read_only=read_only, notes_dir=root / "run", root=root)
         for number, entry in enumerate(state.members):
             place = MemberDir(self.path / f"dev-{number}")
             found.table.add(
@@ -205,7 +209,7 @@ def test_a_failure_is_reported_again_only_if_writes_may_have_missed_the_member(
 ) -> None:
     told: list[tuple[DeviceId, FailureKind]] = []
     found = md.kernel_array(tmp_path)
-    watch = ArrayWatcher(found, lambda failed, _, doubt: told.append((failed, doubt)))
+    watch = make_watcher(found, lambda failed, _, doubt: told.append((failed, doubt)))
 
     md.set_member(1, "blocked,in_sync")
     for _ in range(2):
@@ -247,7 +251,7 @@ def test_every_sign_of_a_failure_is_detected(
     """The failure must be detected even after another member has been removed."""
     told: SimpleQueue[DeviceId] = SimpleQueue()
     found = md.kernel_array(tmp_path)
-    watch = ArrayWatcher(found, lambda failed, *_: told.put(failed))
+    watch = make_watcher(found, lambda failed, *_: told.put(failed))
     watch.start()
     md.set_member(0, "faulty")
     assert told.get(timeout=TIMEOUT_S) == device(0)
@@ -262,7 +266,7 @@ async def test_an_array_that_was_stopped_leaves_no_file_open(md: FakeMd, tmp_pat
     """Some arrays are stopped and started for each backup, so a leak would add up."""
     before, threads = len(os.listdir("/proc/self/fd")), set(threading.enumerate())
     for _ in range(8):
-        watch = ArrayWatcher(md.kernel_array(tmp_path), lambda *_: None)
+        watch = make_watcher(md.kernel_array(tmp_path), lambda *_: None)
         watch.start()
         watch.stop()
     await wait_until(lambda: set(threading.enumerate()) <= threads)
@@ -271,7 +275,7 @@ async def test_an_array_that_was_stopped_leaves_no_file_open(md: FakeMd, tmp_pat
 
 def test_only_a_sync_that_md_runs_needs_polling(md, tmp_path):
     found = md.kernel_array(tmp_path)
-    watch = ArrayWatcher(found, lambda *_: None)
+    watch = make_watcher(found, lambda *_: None)
     md.set_attribute("sync_completed", "none")
     for name in ("sync_min", "sync_max"):
         md.set_attribute(name, "0")
@@ -308,7 +312,7 @@ def test_what_the_driver_does_to_a_member_is_no_failure(
 ) -> None:
     """The driver may change the member's flags during `ArrayWatcher.report_failures`."""
     told: list[DeviceId] = []
-    watch = ArrayWatcher(md.kernel_array(tmp_path), lambda failed, *_: told.append(failed))
+    watch = make_watcher(md.kernel_array(tmp_path), lambda failed, *_: told.append(failed))
     monkeypatch.setattr(kernel_watch, "status_of", partial(meanwhile, md))
     watch.report_failures()
     assert not told
@@ -316,7 +320,7 @@ def test_what_the_driver_does_to_a_member_is_no_failure(
 
 def test_a_member_that_md_rewrote_is_reported_as_rewritten(md: FakeMd, tmp_path: Path) -> None:
     told: list[FailureKind] = []
-    watch = ArrayWatcher(md.kernel_array(tmp_path), lambda _, __, doubt: told.append(doubt))
+    watch = make_watcher(md.kernel_array(tmp_path), lambda _, __, doubt: told.append(doubt))
     md.set_member(0, "faulty", errors=1)
     watch.report_failures()
     assert told == [FailureKind.REWRITTEN]
@@ -382,7 +386,7 @@ def test_a_disk_added_by_mdadm_is_removed_before_a_sync(md: FakeMd, tmp_path: Pa
     md.add_spare(found)
     md.set_member(3, "spare")
     md.set_attribute("sync_completed", "0 / 8")
-    KernelSync(found, SyncKind.CHECK, 0, lambda: None).start()
+    make_kernel_sync(found, SyncKind.CHECK, 0, lambda: None).start()
     words = [value for name, value in md.written if name == "dev-3/state"]
     assert words == ["faulty", "remove"]
     assert md.written.index(("dev-3/state", "remove")) < md.written.index(("sync_action", "check"))
@@ -403,7 +407,9 @@ def test_a_raid10_with_a_distrusted_member_stays_pinned_in_a_recovery(
     found = md.kernel_array(tmp_path, state=state)
     found.table.members[device(3)].committed_in_sync = False
     found.reads.apply()
-    KernelSync(found, SyncKind.RECOVER, 0, lambda: None, Scrub(copies=Copies(state))).start()
+    make_kernel_sync(
+        found, SyncKind.RECOVER, 0, lambda: None, make_scrub(copies=Copies(state))
+    ).start()
     assert found.md.dir.read("resync_start") == resync_start
 
 
@@ -468,7 +474,7 @@ def test_every_host_marks_grown_space_for_resync(md: FakeMd, tmp_path: Path) -> 
 async def test_a_slow_copy_in_user_space_is_not_a_hung_md(md, tmp_path, monkeypatch, answers):
     """HungError gets the writer fenced, so a disk has as long to answer as when md copies."""
     found, deadlines = md.kernel_array(tmp_path), []
-    sync = KernelSync(found, SyncKind.RECOVER, 0, lambda: None)
+    sync = make_kernel_sync(found, SyncKind.RECOVER, 0, lambda: None)
     sync._stopping = True
     running = RunningArray(found, Threads(10, 10))
     running.syncs.current = sync
@@ -556,7 +562,7 @@ class BitmapSyncSetup:
         self.gate_check()
 
     def sync(self) -> KernelSync:
-        begun = KernelSync(self.array, SyncKind.BITMAP, SIZE_SECTORS // 2, self.check)
+        begun = make_kernel_sync(self.array, SyncKind.BITMAP, SIZE_SECTORS // 2, self.check)
         begun.start()
         return begun
 
@@ -741,7 +747,7 @@ def inherited_array(md, root, notes=None, state=None, shown="default"):
     md.set_attribute("bitmap/can_clear", "true")
     members = {str(number): ((7, number), device(number), "/dev/x") for number in (0, 1)}
     state = state or array()
-    found = KernelArray(state, read_only=False, notes_dir=root / "run", root=root, dev=root)
+    found = make_kernel_array(state, read_only=False, notes_dir=root / "run", root=root, dev=root)
     found.inherit(notes or TakeoverFile(ARRAY, 64, False, members, bool(state.old_size_sectors)))
     assert not found.quiesced
     found.quiesce()
@@ -824,7 +830,7 @@ def test_a_missing_device_is_reported_except_by_a_spectator(
     told: list[DeviceId] = []
     found = md.kernel_array(tmp_path, read_only=spectator)
     shutil.rmtree(tmp_path / "block/md_data/md/dev-1/block")
-    ArrayWatcher(found, lambda device, *_: told.append(device)).report_failures()
+    make_watcher(found, lambda device, *_: told.append(device)).report_failures()
     assert told == ([] if spectator else [device(1)])
 
 
@@ -941,7 +947,9 @@ async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path
         MagicMock(),
         True,
     )
-    driver = KernelDriver(lambda: None, takeover_dir=tmp_path, sysfs_root=tmp_path, gates=gates)
+    driver = make_kernel_driver(
+        lambda: None, takeover_dir=tmp_path, sysfs_root=tmp_path, gates=gates
+    )
     (tmp_path / "module/md_mod/parameters/new_array").mkdir(parents=True)
     found.assemble = lambda *_: None
     monkeypatch.setattr("mdcluster.md.kernel.driver.arrays.KernelArray", lambda *_, **__: found)
@@ -1005,7 +1013,7 @@ def test_read_errors_of_the_last_copy_are_reported_only_once(md, tmp_path):
     found, told = md.kernel_array(tmp_path), []
     found.table.members[device(0)].failed = True
     md.set_member(1, "in_sync", errors=8)
-    watch = ArrayWatcher(found, lambda failed, *_: told.append(failed))
+    watch = make_watcher(found, lambda failed, *_: told.append(failed))
     for _ in range(2):
         watch.report_failures()
         found.failures.unblock(device(1))
@@ -1025,7 +1033,7 @@ def test_the_last_copy_is_written_again_where_it_has_refused_a_write(md, tmp_pat
 def test_a_last_copy_that_fails_again_at_once_is_reported_again(md, tmp_path):
     found, told = md.kernel_array(tmp_path), []
     found.table.members[device(0)].failed = True
-    watch = ArrayWatcher(found, lambda failed, *_: told.append(failed))
+    watch = make_watcher(found, lambda failed, *_: told.append(failed))
     for _ in range(2):
         md.set_member(1, "blocked,in_sync")
         watch.report_failures()
@@ -1091,7 +1099,7 @@ def test_a_first_write_is_answered_without_waiting_for_the_next_poll(md, tmp_pat
     md.set_attribute("array_state", "write-pending")
     monkeypatch.setattr(MemberTable, "is_idle_and_healthy", property(lambda _: next(calm, True)))
     monkeypatch.setattr(kernel_watch, "POLL_MS", 2000 * TIMEOUT_S)
-    watch = ArrayWatcher(found, lambda *_: None)
+    watch = make_watcher(found, lambda *_: None)
     watch.start()
     try:
         assert answered.wait(TIMEOUT_S)

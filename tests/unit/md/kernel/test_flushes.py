@@ -5,6 +5,7 @@ import errno
 import os
 import threading
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -45,7 +46,7 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
     monkeypatch.setattr(os, "fsync", fsync)
     monkeypatch.setattr(flush_monitor, "INTERVAL_S", 0.01)
     monitor = flush_monitor.FlushMonitor(
-        lambda: [array], lambda *why: reports.put_nowait(why), 60_000
+        lambda: [array], lambda *why: reports.put_nowait(why), 60_000, AsyncMock()
     )
     monitor.start()
     try:

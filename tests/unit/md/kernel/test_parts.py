@@ -26,7 +26,6 @@ from mdcluster.md.kernel.device.takeover_file import (
     write_takeover_file,
 )
 from mdcluster.md.kernel.driver.calls import Threads
-from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.md.kernel.driver.running import RunningArray
 from mdcluster.md.kernel.linux import ioctl, sysfs
 from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
@@ -34,6 +33,7 @@ from mdcluster.md.kernel.parts.suspended_ranges import sysfs_writes_for_move
 from mdcluster.md.kernel.sync.operation import KernelSync
 from mdcluster.md.results import ArrayBusyError, DriverError, HungError
 from mdcluster.scheduling.workers import IoTimeoutError
+from tests.support.md_builders import make_kernel_array, make_kernel_driver
 from tests.unit.limits import LIMIT_MS, LIMIT_S
 from tests.unit.md.driver_suite import ARRAY, SIZE_SECTORS, array, wait_until
 
@@ -106,7 +106,7 @@ def make_sysfs_array(root: Path, state: str) -> None:
 async def test_inherit_refuses_a_running_array_without_notes(tmp_path: Path) -> None:
     """If the array were taken as stopped, its incarnation would be ended while it still writes."""
     make_sysfs_array(tmp_path, "active")
-    driver = KernelDriver(lambda: None, takeover_dir=tmp_path / "run", sysfs_root=tmp_path)
+    driver = make_kernel_driver(lambda: None, takeover_dir=tmp_path / "run", sysfs_root=tmp_path)
     with pytest.raises(DriverError, match=r"md_data.*mdadm --stop"):
         await driver.inherit(())
 
@@ -115,7 +115,7 @@ async def test_inherit_refuses_a_running_array_without_notes(tmp_path: Path) -> 
 async def test_unknown_and_inactive_arrays_are_not_inherited(tmp_path: Path, state: str) -> None:
     make_sysfs_array(tmp_path, state)
     write_takeover_file(tmp_path / "run/md_data.json", TakeoverFile(ARRAY, 1024, False, {}))
-    driver = KernelDriver(lambda: None, takeover_dir=tmp_path / "run", sysfs_root=tmp_path)
+    driver = make_kernel_driver(lambda: None, takeover_dir=tmp_path / "run", sysfs_root=tmp_path)
     assert await driver.inherit(()) == ()
     assert driver.strangers == (("md_data",) if state == "active" else ())
     (tmp_path / "block/md_data/md").rename(tmp_path / "stopped")
@@ -143,7 +143,7 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
     monkeypatch.setattr(MemberTable, "waits_for_devices", waits)
     monkeypatch.setattr(MemberTable, "has_closed_gate", is_gate_closed)
     deadline_ms = 3_600_000 if is_gate_closed else 50  # A closed gate cuts the wait short.
-    driver = KernelDriver(
+    driver = make_kernel_driver(
         lambda: None,
         suspend_deadline_ms=deadline_ms,
         takeover_dir=tmp_path / "run",
@@ -181,7 +181,7 @@ class NamingHost:
     def array(self) -> KernelArray:
         place, dev = self.root, self.root / "dev"
         named = replace(array(), name="0")
-        return KernelArray(named, read_only=False, notes_dir=place, root=place, dev=dev)
+        return make_kernel_array(named, read_only=False, notes_dir=place, root=place, dev=dev)
 
 
 @pytest.fixture
@@ -258,7 +258,7 @@ def test_udev_may_delete_the_link_at_any_moment(named, monkeypatch):
 def test_nothing_is_suspended_before_an_array_runs(tmp_path: Path) -> None:
     """A status request must work even though md has not yet created its suspend attributes."""
     make_sysfs_array(tmp_path, "inactive")
-    found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
+    found = make_kernel_array(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
     assert found.md.suspended_sectors == (0, 0)
 
 
@@ -277,7 +277,7 @@ def test_a_size_changes_in_an_order_that_md_takes(
 
     monkeypatch.setattr(sysfs, "write_attribute", write)
     make_sysfs_array(tmp_path, "active")
-    found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
+    found = make_kernel_array(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
     half = SIZE_SECTORS // 2
     for sizes in ((SIZE_SECTORS, half), (half, half), (SIZE_SECTORS, half)):
         found.shape.set_size(*sizes)
@@ -298,7 +298,7 @@ def in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> KernelArray:
         raise sysfs.SysfsError(path, str(value), OSError(errno.EBUSY, "busy"))
 
     monkeypatch.setattr(sysfs, "write_attribute", busy)
-    return KernelArray(
+    return make_kernel_array(
         array(), read_only=False, notes_dir=tmp_path, root=tmp_path, dev=tmp_path / "dev"
     )
 
@@ -443,7 +443,7 @@ def test_a_request_during_a_range_move_is_applied_too(
     """The caller may have timed out already, and will not repeat its request."""
     make_sysfs_array(tmp_path, "active")
     md = {"suspend_lo": 0, "suspend_hi": 0}
-    found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
+    found = make_kernel_array(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
 
     def write(path: Path, value: str | int) -> None:
         """Withdraw the request to suspend all writes while md is still moving the range."""
@@ -467,7 +467,7 @@ def test_a_range_move_pauses_while_a_failure_is_pending(
     """A disk fails during the first of two sysfs writes. An application write that resumed between
     the two would hang the second write, and md, forever (Linux 6.1, raid10.c, wait_blocked_dev)."""
     make_sysfs_array(tmp_path, "active")
-    found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
+    found = make_kernel_array(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
     pending, moved = [""], []
 
     def write(path: Path, _: str | int) -> None:
@@ -490,7 +490,9 @@ def test_a_range_move_pauses_while_a_failure_is_pending(
 
 
 def test_the_link_passes_to_the_cluster_when_the_hosts_own_array_stops(tmp_path):
-    ours = KernelArray(array(), read_only=False, notes_dir=tmp_path, root=tmp_path, dev=tmp_path)
+    ours = make_kernel_array(
+        array(), read_only=False, notes_dir=tmp_path, root=tmp_path, dev=tmp_path
+    )
     link, own = tmp_path / "md" / ours.md.name, tmp_path / "md127"
     for path in (own, tmp_path / ours.md.dir.name):
         path.touch()

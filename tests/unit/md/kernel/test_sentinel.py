@@ -10,7 +10,7 @@ import pytest
 
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.md.kernel import poll_thread
-from mdcluster.md.kernel.watch.array_watcher import ArrayWatcher
+from tests.support.md_builders import make_watcher
 from tests.unit.md.driver_suite import TIMEOUT_S
 
 
@@ -106,7 +106,7 @@ def test_a_check_reads_array_state_once(tmp_path, monkeypatch):
     array.bad_blocks.unreadable, array.link.is_name_taken = (), False
     array.freezer.configure_mock(was_unfrozen=False, md_is_syncing=False)
     monkeypatch.setattr("os.pread", pread := Mock(return_value=b"clean\n"))
-    with closing(ArrayWatcher(array, Mock())) as watcher:
+    with closing(make_watcher(array, Mock())) as watcher:
         assert not watcher.check(lambda _: True)
     assert pread.call_count == 1
 
@@ -115,7 +115,7 @@ def test_polls_resume_if_a_transition_hides_a_gate_s_second_report():
     array, thread = MagicMock(), MagicMock()
     member = MagicMock(failed=False, in_transition=True, gate_holds_io=True)
     array.table.members = {member.device: member}
-    watcher = ArrayWatcher(array, MagicMock(), thread=thread)
+    watcher = make_watcher(array, MagicMock(), thread=thread)
     watcher._reported_failures[member.device] = member, FailureKind.UNREACHABLE, 1
     assert not watcher._awaits_report(member)
     for _ in range(2):

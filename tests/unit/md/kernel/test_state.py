@@ -15,10 +15,10 @@ from mdcluster.md.kernel.driver.members import Members
 from mdcluster.md.kernel.parts import roles, stale_marks
 from mdcluster.md.kernel.parts.bad_blocks import BadBlocks
 from mdcluster.md.kernel.parts.userspace_copy import BadSectorError
-from mdcluster.md.kernel.sync.operation import KernelSync
 from mdcluster.md.raid import geometry_of
 from mdcluster.md.results import DriverError
 from mdcluster.md.salvage import poison
+from tests.support.md_builders import make_kernel_sync
 from tests.timings import TIMEOUT_S
 from tests.unit.md import driver_suite
 from tests.unit.md.driver_suite import DATA_OFFSET_SECTORS, array
@@ -199,7 +199,7 @@ def test_an_interrupted_last_window_is_not_complete(kind, monkeypatch):
     parts = MagicMock()
     parts.md.geometry = geometry_of(array())
     parts.table.pending_failure.return_value = None
-    sync = KernelSync(parts, kind, 0, lambda: None)
+    sync = make_kernel_sync(parts, kind, 0, lambda: None)
     monkeypatch.setattr(sync, "_wait_for_md", lambda _: sync.interrupt())
     with pytest.raises(DriverError, match="early"):
         sync.copy_up_to(array().size_sectors)

@@ -15,10 +15,10 @@ from mdcluster.md.kernel.device.takeover_file import (
     read_takeover_file,
     write_takeover_file,
 )
-from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.md.kernel.error_gates.state import GatePhase, GatePolicy, GateState
 from mdcluster.md.kernel.linux import sysfs
 from mdcluster.md.kernel.parts.steady import was_left_steady
+from tests.support.md_builders import make_kernel_array, make_kernel_driver
 from tests.unit.md.driver_suite import ARRAY, SIZE_SECTORS, array, device, member
 
 ME, PEER = (Incarnation(NodeId(name), "boot") for name in "ab")
@@ -76,7 +76,9 @@ class Host:
     def inherit(self, stored: ArrayState = ALONE) -> KernelArray:
         root, notes = self.root, read_takeover_file(self.notes_path)
         assert notes is not None
-        found = KernelArray(stored, read_only=False, notes_dir=root / "run", root=root, dev=root)
+        found = make_kernel_array(
+            stored, read_only=False, notes_dir=root / "run", root=root, dev=root
+        )
         found.inherit(notes)
         found.keep_writing_if_steady(stored)
         return found
@@ -182,7 +184,7 @@ def test_a_steady_array_whose_copies_may_differ_only_gets_its_reads_pinned(host,
 async def test_an_array_that_no_longer_lists_this_host_is_suspended(host, monkeypatch, running):
     """The earlier daemon stored the end of its incarnation, and died before it could apply that."""
     monkeypatch.setattr("mdcluster.md.kernel.device.link.NameLink.create", lambda _: None)
-    driver = KernelDriver(lambda: None, takeover_dir=host.root / "run", sysfs_root=host.root)
+    driver = make_kernel_driver(lambda: None, takeover_dir=host.root / "run", sysfs_root=host.root)
     driver.spare_steady_arrays(ME)
     try:
         await driver.inherit([replace(ALONE, running=running)])

@@ -30,6 +30,7 @@ from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.errors import MembersError
 from mdcluster.members.nonce_format import NONCE_BYTES, Nonce, decode_nonce, encode_nonce
 from mdcluster.scheduling.workers import Workers
+from tests.support.member_builders import make_registry
 from tests.unit.members import kit
 from tests.unit.members.kit import Host, image
 
@@ -37,13 +38,13 @@ from tests.unit.members.kit import Host, image
 def registry(
     *patterns: str, in_use: Mapping[DeviceId, DiskIdentity] | None = None
 ) -> DeviceRegistry:
-    return DeviceRegistry(patterns, Workers(), 1000, lambda: in_use or {})
+    return make_registry(patterns, Workers(), 1000, lambda: in_use or {})
 
 
 async def test_cached_paths_are_verified_by_a_single_scan(tmp_path: Path) -> None:
     cache = tmp_path / "members.json"
     save_path_cache(cache, {kit.device(0): image(tmp_path, "a")})
-    found = DeviceRegistry((), Workers(), 1000, path_cache=cache)
+    found = make_registry((), Workers(), 1000, path_cache=cache)
     await found.verify_cached_paths()
     assert found.absent == {kit.device(0)}, "the image is blank, which only a scan can tell"
     found.absent.clear()
@@ -161,15 +162,15 @@ async def test_the_path_cache_survives_a_restart(tmp_path: Path) -> None:
     disks, kept = tmp_path / "disks", tmp_path / "members.json"
     disks.mkdir()
     await Host(tmp_path).create(kit.create_request(image(disks, "a"), image(disks, "b")))
-    before = DeviceRegistry([str(disks)], Workers(), 1000, path_cache=kept)
+    before = make_registry([str(disks)], Workers(), 1000, path_cache=kept)
     await before.scan()
     await before.save_paths()
-    after = DeviceRegistry([], Workers(), 1000, path_cache=kept)
+    after = make_registry([], Workers(), 1000, path_cache=kept)
     assert await after.find(kit.device(0)) == f"{disks}/a"
     for damage in ("{", "[1]", '{"a": 1}', "\0", "[" * 100_000):
         kept.write_text(damage)
         with pytest.raises(MembersError, match="not found"):
-            await DeviceRegistry([], Workers(), 1000, path_cache=kept).find(kit.device(0))
+            await make_registry([], Workers(), 1000, path_cache=kept).find(kit.device(0))
 
 
 def test_the_path_cache_survives_a_power_cut(
@@ -201,7 +202,7 @@ async def test_retries_for_an_unreadable_open_member_read_no_other_disk(tmp_path
     await Host(tmp_path).create(kit.create_request(a, b))
     in_use, cache = {kit.device(0): identity_of(a)}, tmp_path / "members.json"
     save_path_cache(cache, {kit.device(0): a})
-    places = DeviceRegistry([str(tmp_path)], Workers(), 60_000, lambda: in_use, cache)
+    places = make_registry([str(tmp_path)], Workers(), 60_000, lambda: in_use, cache)
     monkeypatch.setattr(registry_module, "RESCAN_MIN_INTERVAL_MS", 0)
     read = set()
 
@@ -292,7 +293,7 @@ async def test_a_clone_that_turns_up_later_is_not_taken_for_the_member(tmp_path:
     clone = tmp_path / "0-clone"
     clone.write_bytes(Path(a).read_bytes())
     await host.members.registry.scan()
-    written, failed = await host.members.writer.write_superblocks(kit.entry(state, 4))
+    written, failed = await host.write_superblocks(kit.entry(state, 4))
     assert (len(written), failed) == (2, ())
     assert [kit.on_disk(str(path)).newest_version for path in (a, clone)] == [(1, 4), (1, 2)]
 
@@ -306,12 +307,12 @@ async def test_a_clone_is_not_used_after_a_write_to_the_member_failed(tmp_path: 
     clone.write_bytes(Path(a).read_bytes())
     os.rename(a, away)
     for seq in (4, 6):
-        written, failed = await host.members.writer.write_superblocks(kit.entry(state, seq))
+        written, failed = await host.write_superblocks(kit.entry(state, seq))
         assert (written, failed[0][0]) == ((kit.device(1),), kit.device(0))
     assert kit.on_disk(str(clone)).newest_version == (1, 2)
     os.rename(away, a)
     await host.members.registry.scan()
-    written, failed = await host.members.writer.write_superblocks(kit.entry(state, 8))
+    written, failed = await host.write_superblocks(kit.entry(state, 8))
     assert (len(written), failed) == (2, ())
     assert [kit.on_disk(str(path)).newest_version for path in (a, clone)] == [(1, 8), (1, 2)]
 

@@ -51,7 +51,7 @@ from mdcluster.core.events import (
     SyncStopped,
 )
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
-from mdcluster.core.model.changes import DeviceClaim
+from mdcluster.core.model.changes import DeviceClaim, FailureKind
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Refusal
@@ -69,8 +69,8 @@ from mdcluster.md.results import (
 )
 from mdcluster.members.disks.verifying import FoundDevices
 from mdcluster.runtime.effects.array_records import UNCLEAN_STOP_MESSAGE
-from mdcluster.runtime.effects.executor import Executor
 from mdcluster.scheduling.workers import IoTimeoutError
+from tests.support.member_builders import make_executor
 from tests.unit.limits import LIMIT_S
 
 ARRAY, DEVICE = ArrayId("array"), DeviceId("device")
@@ -137,6 +137,8 @@ class FakeDriver(WithoutKernel):
         return self.reshape_refusal if reshape else None
 
     def pass_over(self, array, devices): ...
+
+    def check_sources_with(self, check): ...
 
     def in_use_by(self, array):
         return {}
@@ -228,7 +230,7 @@ class Rig:
         self.fatal_errors: list[BaseException] = []
         self.responses: dict[Event, Effect] = {}  # the core's immediate response to an event
         self._changed = self.driver.changed
-        self.executor = Executor(
+        self.executor = make_executor(
             self.driver,  # type: ignore[arg-type]
             self.members,  # type: ignore[arg-type]
             FakeArrays(self.driver),
@@ -473,7 +475,7 @@ async def test_suspend_all_is_immediate_and_covers_arrays_started_later(rig: Rig
 
 
 def inherit(rig: Rig) -> None:
-    rig.executor = Executor(
+    rig.executor = make_executor(
         rig.driver,  # type: ignore[arg-type]
         rig.members,  # type: ignore[arg-type]
         FakeArrays(rig.driver),
@@ -781,7 +783,7 @@ async def test_a_fence_can_be_requested_again_from_its_completion(rig: Rig) -> N
 
 async def test_failures_of_members_come_from_the_driver(rig: Rig) -> None:
     assert rig.driver.listener is not None
-    rig.driver.listener.member_failed(ARRAY, DEVICE, "write error")
+    rig.driver.listener.member_failed(ARRAY, DEVICE, "write error", FailureKind.NONE)
     assert rig.events == [MemberFailed(ARRAY, DEVICE, "write error")]
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -34,11 +35,15 @@ class Disks:
             raise AdoptedByOtherClusterError(f"{path} is adopted")
 
 
-def watch_of(disks, deadline_ms=10 * LIMIT_S * 1000):
+def watch_of(disks, deadline_ms=10 * LIMIT_S * 1000, expected=()):
     driver = SimpleNamespace(
         arrays=lambda: ARRAYS, in_use_by=lambda array: {array + x: array + x for x in "ab"}
     )
-    watch = HeaderPoller(disks, driver, SimpleNamespace(path_of=str), deadline_ms)
+    registry = SimpleNamespace(path_of=str)
+    sampler = Mock(was_used=lambda _: False, arrays_with_errors=list)
+    watch = HeaderPoller(
+        disks, driver, registry, deadline_ms, sampler, tuple, lambda _: dict(expected)
+    )
     reports = asyncio.Queue()
     watch.on_adopted = lambda *report: reports.put_nowait(report)
     return watch, reports
@@ -90,8 +95,8 @@ async def test_only_a_source_of_a_sync_must_be_proven_intact(monkeypatch, fault)
     monkeypatch.setattr(header_poll, "judge_metadata", lambda path, *_: verdicts[path])
     monkeypatch.setattr(header_poll, "identity_of", identities.get)
     disks = Disks(adopted=None, hung="r0a" if fault == "hung" else None)
-    watch, _ = watch_of(disks, deadline_ms=50 if disks.hung else LIMIT_S * 1000)
-    watch.expected_metadata = lambda array: {"r0a": fault != "unexpected", "r0b": True}
+    expected = {"r0a": fault != "unexpected", "r0b": True}
+    watch, _ = watch_of(disks, 50 if disks.hung else LIMIT_S * 1000, expected)
     try:
         assert f"that {source} is intact" in await watch.find_foreign_write("r0", [source])
         assert disks.hung or await watch.find_foreign_write("r0", ["r0b"]) is None
@@ -100,15 +105,14 @@ async def test_only_a_source_of_a_sync_must_be_proven_intact(monkeypatch, fault)
         disks.release.set()
 
 
-async def test_a_foreign_write_is_reported_as_a_record_and_as_the_released_text(monkeypatch):
+async def test_a_foreign_write_is_reported_as_a_record(monkeypatch):
     old_copy = ForeignWrite(ForeignWriteKind.OLD_COPY, "r0a is old")
     verdicts = {"r0a": old_copy, "r0b": DiskFinding.INTACT}
     monkeypatch.setattr(header_poll, "read_superblock_and_headers", lambda path: (b"", []))
     monkeypatch.setattr(header_poll, "judge_metadata", lambda path, *_: verdicts[path])
     monkeypatch.setattr(header_poll, "identity_of", str)
-    watch, _ = watch_of(Disks(adopted=None))
-    watch.expected_metadata = lambda array: {"r0a": True, "r0b": True}
-    records, texts = {}, {}
-    watch.on_foreign_writes, watch.on_overwritten = records.__setitem__, texts.__setitem__
+    watch, _ = watch_of(Disks(adopted=None), expected={"r0a": True, "r0b": True})
+    records = {}
+    watch.on_foreign_writes = records.__setitem__
     assert await watch.find_foreign_write("r0") == "r0a is old"
-    assert (records, texts) == ({"r0": {"r0a": old_copy}}, {"r0": {"r0a": "r0a is old"}})
+    assert records == {"r0": {"r0a": old_copy}}
