@@ -25,7 +25,7 @@ class MdstatRows:
         view: NodeView,
         local_state: views.LocalState,
         scope: Scope,
-        health_reports: Mapping[ArrayId, HealthReport] | None = None,
+        health_reports: Mapping[ArrayId, HealthReport],
     ) -> MdstatData:
         """Return all arrays' mdstat data. `local_state` supplies only the time and device facts."""
         self._drop_outdated(view, local_state)
@@ -45,7 +45,7 @@ class MdstatRows:
         self._rows = rows
         shown = (array for _, array in rows.values() if array is not None)
         return MdstatData(
-            tuple(mdstat_with_health(x, (health_reports or {}).get(ArrayId(x.uuid))) for x in shown)
+            tuple(mdstat_with_health(x, health_reports.get(ArrayId(x.uuid))) for x in shown)
         )
 
     def _drop_outdated(self, view: NodeView, state: views.LocalState) -> None:

@@ -535,9 +535,7 @@ def mdstat_array(
     )
 
 
-def assemble_reply(
-    view: NodeView, state: ArrayState, local: ArrayStatus | None = None
-) -> StartResult:
+def assemble_reply(view: NodeView, state: ArrayState, local: ArrayStatus | None) -> StartResult:
     names, running = node_names(view), {incarnation.node for incarnation in state.running}
     absent = (voter for voter in view.cluster.voters if voter.node not in running)
     return StartResult(

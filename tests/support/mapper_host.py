@@ -7,7 +7,7 @@ from mdcluster.core.model.failover import Layer, LayerKind
 from mdcluster.failover.agent.check import host_problems
 from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.host.stack import find_stack
-from mdcluster.failover.model.records import HostSetup, Spec, VolumeSpec
+from mdcluster.failover.model.records import HostSetup, Spec, Transient, VolumeSpec
 from mdcluster.failover.parts.layers import Layers
 from tests.support.failover_host import FakeHost
 
@@ -80,7 +80,7 @@ class MapperHost(FakeHost):
         return Layers(self.host, self, SETUP, SPEC)
 
     def found(self, *arrays):
-        return find_stack(self.root, {name: f"/dev/md_{name}" for name in arrays})
+        return find_stack(self.root, {name: f"/dev/md_{name}" for name in arrays}, Transient())
 
     async def problems(self):
         return await host_problems(self.host, SETUP, SPEC, [])

@@ -129,16 +129,13 @@ class Devices:
             yield f"{path} also uses {self.path(other)}; {cure}"
 
 
-def find_stack(
-    root: Path, arrays: Mapping[str, str], ignored: Transient | None = None
-) -> StorageStack:
+def find_stack(root: Path, arrays: Mapping[str, str], ignored: Transient) -> StorageStack:
     """Return the LUKS devices, volume groups and mounts on the arrays, and the reasons why any of
     them could not move to another host.
 
     `root` is the directory that holds sys/ and proc/. `arrays` has the device of each array, by the
     array's name. The temporary mounts and snapshots in `ignored` are left out.
     """
-    ignored = ignored or Transient()
     devices = Devices(root, arrays.values(), ignored.devices)
     names, above = dict(zip(devices.arrays, arrays, strict=True)), devices.above()
     # The daemon has a mount namespace of its own, in which most mounts are read-only.

@@ -45,7 +45,7 @@ def test_cached_rows_follow_states_and_paths():
     disk, untouched = state.members[0].device, []
     for now, paths in ((view, {}), (view, {disk: "/a"}), (changed, {disk: "/a"}), (changed, {})):
         here = views.LocalState(0, paths)
-        data = rows.refresh(now, here, Scope.CLUSTER)
+        data = rows.refresh(now, here, Scope.CLUSTER, {})
         assert data == views.mdstat(now, here, SyncSpeeds())
         untouched.append(data.arrays[1])
     assert untouched[0] is untouched[-1]

@@ -66,7 +66,9 @@ def mounted(tmp_path):
             for n, (device, root, point, flags, kind, options) in enumerate(map(str.split, mounts))
         )
         (tmp_path / "proc/1/mountinfo").write_text("".join(lines))
-        return find_stack(tmp_path, {name: f"/dev/md_{name}" for name in arrays}, ignored)
+        return find_stack(
+            tmp_path, {name: f"/dev/md_{name}" for name in arrays}, ignored or Transient()
+        )
 
     return find
 

@@ -143,7 +143,16 @@ def test_arrays_and_their_members() -> None:
     assert seen.events == 3 << 32 | 4 and seen.state is ArrayStateName.CLEAN
     late = WaitInfo("data", "n2 has not applied the change", 0, "apply", ("n2",), "it has")
     assert seen.waiting == (late,)
-    assert views.assemble_reply(view, state) == ("data", ("n0", "n1", "n2"), 1, 2, 0, 0, "", ())
+    assert views.assemble_reply(view, state, None) == (
+        "data",
+        ("n0", "n1", "n2"),
+        1,
+        2,
+        0,
+        0,
+        "",
+        (),
+    )
 
 
 def test_an_array_has_the_kernels_local_device_name() -> None:
