@@ -6,7 +6,7 @@ into one clear line and an exit code, and only a bug produces a traceback.
 
 from typing import ClassVar
 
-from mdcluster.core.model.cures import cures_of
+from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.reasons import Code, Refusal
 
 
@@ -21,7 +21,7 @@ class MdclusterError(Exception):
         given = self.args[0] if self.args else ""
         if isinstance(given, Refusal):
             return given
-        return Refusal(self.default_code, str(self), cures=cures_of(given))
+        return Refusal(self.default_code, given if isinstance(given, Hint) else str(self))
 
 
 class RequestError(MdclusterError):

@@ -81,7 +81,7 @@ def _run(words: list[str], output: Output) -> int:
     except MdclusterError as error:
         from mdcluster.tools.commands.reports import failure_exit_code  # noqa: PLC0415
 
-        output.error(error.refusal)
+        output.error(error.refusal.text)
         return mdadm_code | failure_exit_code(command)
 
 

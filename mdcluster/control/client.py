@@ -41,15 +41,16 @@ OUTCOME_UNKNOWN_ADVICE: Final = (
 
 
 class RefusedError(errors.ControlError):
-    def __init__(self, verb: Verb, text: str) -> None:
+    def __init__(self, verb: Verb, refusal: Refusal) -> None:
         self.verb = verb
-        super().__init__(text or f"{verb}: refused without a reason")
-        self.code = self.refusal.code
+        cause = refusal.cause or f"{verb}: refused without a reason"
+        super().__init__(refusal._replace(cause=cause))
+        self.code = str(refusal.code)
 
 
 def _shows_older_daemon(reply: protocol.Reply, verb: Verb, args: Args) -> bool:
     """Return whether the daemon could not parse a request that is valid in this version."""
-    if not (isinstance(reply.text, Refusal) and reply.text.code == Code.BAD_REQUEST):
+    if reply.code != Code.BAD_REQUEST:
         return False
     try:
         parse_args(build_request(reply.id, verb, args))
@@ -190,7 +191,7 @@ class Client:
 
     def _raise_if_refused(self, verb: Verb, reply: protocol.Reply) -> protocol.Reply:
         if reply.state is ReplyState.REFUSED:
-            raise RefusedError(verb, reply.text)
+            raise RefusedError(verb, reply.refusal)
         return reply
 
     def _send(self, verb: Verb, args: Args, dry_run: bool = False) -> int:

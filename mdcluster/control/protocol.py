@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import from_json, to_json
 from mdcluster.core.model import refusal_texts
-from mdcluster.core.model.cures import Cure, cures_of
-from mdcluster.core.model.reasons import ReplyState, as_refusal
+from mdcluster.core.model.cures import Cure
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 
 SOCKET_PATH = "/run/mdcluster/control.sock"
 SOCKET_ENV = "MDCLUSTER_SOCKET"
@@ -49,17 +49,21 @@ class Reply(NamedTuple):
     state: ReplyState
     text: str = ""
     data: Any = None
+    code: str = ""  # Only a refusal has a reason code and cures.
+    cures: tuple[Cure, ...] = ()
 
     @property
     def final(self) -> bool:
         return self.state is not ReplyState.WAITING
 
     @property
-    def code(self) -> str:
-        """The reason code of a refusal, or '' for any other reply."""
-        if self.state is not ReplyState.REFUSED:
-            return ""
-        return as_refusal(self.text).code
+    def refusal(self) -> Refusal:
+        """The contents of a `refused` reply."""
+        return refusal_texts.parse_refusal(self.code, self.text, self.cures)
+
+    @classmethod
+    def refusing(cls, id: int, refusal: Refusal) -> "Reply":
+        return cls(id, ReplyState.REFUSED, str(refusal), None, str(refusal.code), refusal.cures)
 
 
 class EventLine(NamedTuple):
@@ -75,10 +79,8 @@ def encode(message: Request | Reply | EventLine) -> bytes:
         raw = to_json(message)
         if isinstance(message, Request) and not message.dry_run:
             del raw["dry_run"]  # Older daemons refuse a request that has this field.
-        if isinstance(message, Reply) and message.code:
-            raw["code"] = message.code
-            if cures := cures_of(message.text):
-                raw["cures"] = to_json(cures)
+        if isinstance(message, Reply):
+            raw = {key: item for key, item in raw.items() if item or key not in ("code", "cures")}
     try:
         line = _json_line(raw)
         if len(line) > LINE_MAX_BYTES and isinstance(message, Reply):
@@ -134,7 +136,8 @@ def decode_daemon_line(line: bytes) -> Reply | EventLine:
         code = raw.get("code", "")
         if not isinstance(code, str):
             raise ProtocolError("field 'code': expected a string")
-        text = refusal_texts.parse_refusal(code, text, _parse_cures(raw.get("cures", [])))
+        cures = _parse_cures(raw.get("cures", []))
+        return Reply(number, ReplyState.REFUSED, text, raw.get("data"), code or Code.FAILED, cures)
     return Reply(number, ReplyState(state), text, raw.get("data"))
 
 

@@ -31,7 +31,7 @@ from mdcluster.control.protocol import (
     request_id_of_line,
 )
 from mdcluster.control.verbs import EventsArgs, Verb, parse_args
-from mdcluster.core.model.reasons import Code, Refusal, ReplyState, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.errors import MdclusterError
 
 QUEUE_MAX_BYTES = 4 * LINE_MAX_BYTES
@@ -65,8 +65,8 @@ class ReplySink:
         """Send the final success reply. `data` is a named tuple, JSON values or None."""
         self._finish(Reply(self._request_id, ReplyState.DONE, text, data))
 
-    def refused(self, text: str) -> None:
-        self._finish(Reply(self._request_id, ReplyState.REFUSED, text))
+    def refused(self, refusal: Refusal) -> None:
+        self._finish(Reply.refusing(self._request_id, refusal))
 
     def send_keepalive(self) -> None:
         """Repeat the last `waiting` reply, so that the client does not time out."""
@@ -176,7 +176,7 @@ class ControlServer:
         limit = access.READ_ONLY_CLIENTS_MAX if read_only else CLIENTS_MAX
         if sum(other.read_only == read_only for other in self._clients) >= limit:
             busy = Refusal(Code.BUSY, f"too many clients: {limit} are connected")
-            client.send(Reply(NO_ID, ReplyState.REFUSED, busy))
+            client.send(Reply.refusing(NO_ID, busy))
             await client.flush_and_close()
             return
         self._clients.add(client)
@@ -225,7 +225,7 @@ class _Client:
         try:
             line = encode(reply)
         except ProtocolError as bad:
-            line = encode(Reply(reply.id, ReplyState.REFUSED, Refusal(Code.INTERNAL, str(bad))))
+            line = encode(Reply.refusing(reply.id, Refusal(Code.INTERNAL, str(bad))))
         self.send_line(line)
 
     def send_line(self, line: bytes) -> None:
@@ -281,7 +281,7 @@ class _Client:
             return None
         except asyncio.LimitOverrunError:
             text = f"a line of more than {LINE_MAX_BYTES} bytes"
-            self.send(Reply(NO_ID, ReplyState.REFUSED, Refusal(Code.BAD_REQUEST, text)))
+            self.send(Reply.refusing(NO_ID, Refusal(Code.BAD_REQUEST, text)))
             return None
         except OSError:
             return None
@@ -292,18 +292,12 @@ class _Client:
             request = decode_request(line)
             args = parse_args(request)
         except ProtocolError as bad:
-            self.send(
-                Reply(
-                    request_id_of_line(line),
-                    ReplyState.REFUSED,
-                    prefixed("bad request", bad.refusal),
-                )
-            )
+            self.send(Reply.refusing(request_id_of_line(line), bad.refusal.prefixed("bad request")))
             return
         if self.read_only and not access.is_read_only(request):
             cause = f"{request.verb}: this user has read-only access"
             denied = Refusal(Code.PERMISSION_DENIED, cause, "run it as root")
-            self.send(Reply(request.id, ReplyState.REFUSED, denied))
+            self.send(Reply.refusing(request.id, denied))
             return
         if request.id in self._requests:
             text = f"bad request: id {request.id} is already in use by a request in flight"
@@ -315,7 +309,7 @@ class _Client:
             task = asyncio.create_task(self._answer(request))
             self._requests[request.id] = task
             return
-        self.send(Reply(request.id, ReplyState.REFUSED, Refusal(Code.BAD_REQUEST, text)))
+        self.send(Reply.refusing(request.id, Refusal(Code.BAD_REQUEST, text)))
 
     async def _answer(self, request: Request) -> None:
         """Run the handler for one request, and send a final reply even if the handler fails."""

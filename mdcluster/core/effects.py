@@ -25,7 +25,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.model.reasons import ReplyState
+from mdcluster.core.model.reasons import Refusal, ReplyState
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 
 NEVER = -1
@@ -381,6 +381,11 @@ class ClientReply:
     state: ReplyState
     text: str  # the reason for `state`
     plan: DryRunPlan | None = None  # the result of a dry run
+    refusal: Refusal | None = None
+
+    @classmethod
+    def refusing(cls, proposal: str, refusal: Refusal) -> "ClientReply":
+        return cls(proposal, ReplyState.REFUSED, str(refusal), refusal=refusal)
 
     @property
     def urgent(self) -> bool:

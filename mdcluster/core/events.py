@@ -14,6 +14,7 @@ from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.ranges import Ranges
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.model.witness import WitnessRecord, WitnessSnapshot
 from mdcluster.core.rules.copies.verdicts import FailedWrites
 from mdcluster.core.timing import Timing
@@ -177,7 +178,7 @@ class SuperblocksWritten:
 @dataclass(frozen=True, slots=True)
 class NoncesWritten:
     op: int  # the ID that pairs a request with its result
-    problem: str  # why the devices cannot be used, or ''
+    problem: Refusal | None  # why the devices cannot be used
     nonces: tuple[tuple[DeviceId, bytes], ...]
 
 

@@ -46,7 +46,6 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.model.ranges import merged_to_count
-from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.quorum import election
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
@@ -701,7 +700,7 @@ class Node:
     def _refuse_if_needs_upgrade(self, proposal: str, changes: tuple[Change, ...]) -> bool:
         """Refuse `changes` if they need a higher feature level, and return whether they do."""
         if why := self.upgrade.refusal(changes, self.stable_state.cluster):
-            self.env.emit(effects.ClientReply(proposal, ReplyState.REFUSED, why))
+            self.env.emit(effects.ClientReply.refusing(proposal, why))
         return bool(why)
 
     def on_dry_run(self, ev: events.DryRunRequested) -> None:

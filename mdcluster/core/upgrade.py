@@ -68,13 +68,13 @@ def why_needs_upgrade(
     cluster: ClusterState,
     behind: Callable[[int], list[str]] = lambda _: [],
     holders: Callable[[int], Collection[str]] = lambda _: (),
-) -> str:
-    """Return why the feature level forbids `changes`, or ''. `behind` names the outdated nodes."""
+) -> Refusal | None:
+    """Return why the feature level forbids `changes`. `behind` names the outdated nodes."""
     if cluster.usable_level >= MAX_FEATURE_LEVEL or not cluster.uuid:
-        return ""
+        return None
     level = required_level(tuple(x for x in changes if not isinstance(x, Reconfigure)))
     if level <= cluster.usable_level:
-        return ""
+        return None
     step = steps_to_raise_level(behind(level), holders(level)) or "try again in a moment"
     cause = f"this needs feature level {level}, and the cluster is at {cluster.level}"
     return Refusal(Code.NEEDS_UPGRADE, cause, step)
@@ -173,7 +173,7 @@ class Upgrade:
         )
         return sorted(names)
 
-    def refusal(self, changes: tuple[Change, ...], cluster: ClusterState) -> str:
+    def refusal(self, changes: tuple[Change, ...], cluster: ClusterState) -> Refusal | None:
         return why_needs_upgrade(changes, cluster, self.nodes_below_level, self.holders_below)
 
     def holders_below(self, level: int) -> set[str]:

@@ -8,8 +8,8 @@ from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import ClusterStatus, WhyData
 from mdcluster.control.verbs import NoArgs
+from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.ids import ArrayId, DeviceId
-from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.handlers.error_gate_waits import error_gate_waits
@@ -174,7 +174,7 @@ def with_paths_in_advice(report: _Report, paths: Mapping[DeviceId, str]) -> _Rep
     def named(wait: WaitInfo) -> WaitInfo:
         if not wait.cures:  # An older node does not mark its commands, so none could be quoted.
             return wait
-        ends = Refusal(Code.FAILED, wait.ends, cures=wait.cures)
+        ends = Hint.received(wait.ends, wait.cures)
         return wait._replace(ends=str(replace_uuids_with_paths(ends, (), paths, {})))
 
     return report._replace(

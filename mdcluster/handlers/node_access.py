@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 
 from mdcluster.control.server import ReplySink
@@ -17,7 +16,7 @@ from mdcluster.core.view import NodeView
 from mdcluster.md.driver import Driver
 from mdcluster.md.results import ArrayStatus, DriverError
 from mdcluster.members.discovery.registry import DeviceRegistry
-from mdcluster.requests.names import find_array, replace_uuids_with_paths
+from mdcluster.requests.names import find_array, replace_uuids_with_paths, reworded
 from mdcluster.runtime import observe
 from mdcluster.runtime.loop import Runtime
 from mdcluster.status import views
@@ -99,11 +98,11 @@ class NodeAccess:
         def on_reply(reply: ClientReply) -> None:
             if final.done():
                 return
-            if reply.text:
-                text = adapt_refusal(reply.text, self.view_without_waits())
-                reply = replace(reply, text=self.with_paths(text))
+            if reply.refusal:
+                refusal = adapt_refusal(reply.refusal, self.view_without_waits())
+                reply = ClientReply.refusing(reply.proposal, reworded(refusal, self.with_paths))
             if reply.state == ReplyState.WAITING:
-                sink.waiting(reply.text)
+                sink.waiting(self.with_paths(reply.text))
             else:
                 final.set_result(reply)
 

@@ -32,7 +32,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
-from mdcluster.core.model.reasons import Code, Refusal, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
 from mdcluster.handlers.forecast.lookout import Lookout
@@ -84,9 +84,10 @@ class Proposals:
             return dry_run.empty_plan(self._node.names())
         changes, force = tuple(request.change for request in requests), requests[-1].force
         reply = await self._node.submit(DryRunRequested(f"dry-run/{uuid4()}", changes, force), sink)
-        if reply.state == ReplyState.REFUSED or reply.plan is None:
-            sink.refused(reply.text)
+        if reply.refusal:
+            sink.refused(reply.refusal)
             return None
+        assert reply.plan is not None
         plan = dry_run.describe_plan(changes, reply.plan, self._node.names())
         if verb is Verb.ADOPT and requests[0].warning:
             plan = plan._replace(risks=(*plan.risks, requests[0].warning))
@@ -134,8 +135,8 @@ class Proposals:
         self.submissions[proposal] = each
         each.add_done_callback(self._tasks.discard)
         reply = await asyncio.shield(each)
-        if reply is not None and reply.state == ReplyState.REFUSED:
-            raise RequestError(reply.text)
+        if reply is not None and reply.refusal:
+            raise RequestError(reply.refusal)
         # Only the last step of `--grow` produces the state to wait for.
         for request in requests[-1:] if verb is Verb.GROW else requests:
             await self._wait_until_in_effect(request, stopped)
@@ -147,7 +148,7 @@ class Proposals:
             await self._forks.refresh()
         data = await self._snapshot_reply(verb, args, proposal)
         await self._flush_mdstat()
-        sink.done(note or (reply.text if reply else ""), data or self._reply_data(args, requests))
+        sink.done(note, data or self._reply_data(args, requests))
 
     async def _snapshot_reply(self, verb: Verb, args: Args, proposal: str) -> Any:
         is_committed = partial(self._is_committed, proposal)
@@ -218,9 +219,9 @@ class Proposals:
         changes = tuple(request.change for request in requests)
         event = DryRunRequested(f"before/{proposal}", changes, requests[-1].force)
         reply = await self._node.submit(event, sink)
-        if reply.state == ReplyState.REFUSED:
+        if reply.refusal:
             self._changes_by_proposal.pop(proposal, None)
-            raise RequestError(reply.text)
+            raise RequestError(reply.refusal)
 
     async def _propose_each(
         self, proposal: str, requests: Changes, sink: ReplySink
@@ -231,7 +232,7 @@ class Proposals:
             part = _step_proposal_id(proposal, len(requests) - 1 - number)
             event = ChangeRequested(part, request.change, request.force)
             reply = await self._node.submit(event, sink)
-            if reply.state == ReplyState.REFUSED:
+            if reply.refusal:
                 break
             if request.step is not None and number < len(requests) - 1:
                 sink.waiting("", _completed_steps(requests[: number + 1]))

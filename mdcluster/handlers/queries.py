@@ -25,7 +25,7 @@ from mdcluster.core.events import DryRunRequested
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import BumpEventCount
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, NodeId
-from mdcluster.core.model.reasons import Refusal, as_refusal
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -260,10 +260,10 @@ class Queries:
         """Fetch the writer's state of the array, by a dry run of a change that has no effect."""
         event = DryRunRequested(f"look/{uuid4()}", (BumpEventCount(array),))
         reply = await self._node.submit(event, sink)
-        if reply.plan is None:
-            reason = as_refusal(reply.text)
+        if refusal := reply.refusal:
             # Drop the refusal's advice, which is meant for a user who requested a change.
-            raise RequestError(Refusal(reason.code, reason.cause))
+            raise RequestError(Refusal(refusal.code, str(refusal.cause)))
+        assert reply.plan is not None
         newest = reply.plan.changes[0].before
         assert isinstance(newest, ArrayState)
         return newest

@@ -168,8 +168,8 @@ def plan_adoption(
     known = (x for x in members if isinstance(x, _ClusterMember))
     if (last := max(known, key=lambda x: x.superblock.events, default=None)) and last.committed:
         state = importing.with_disputes(state, last.committed, level)
-    if problem := name_problem(state.name):
-        raise MembersError(f"{problem}; give --name")
+    if invalid := name_problem(state.name):
+        raise MembersError(f"{invalid}; give --name")
     paths, clustered = tuple(one.path for one in members), is_clustered(newest.superblock)
     return AdoptArray(state.uuid, state, paths, newest.superblock.events, clustered=clustered)
 

@@ -17,15 +17,14 @@ from mdcluster.core.model.changes import AddMember, FailMember, ReAddMember, Rem
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, start_arguments
 from mdcluster.core.model.ids import DeviceId, NodeId
-from mdcluster.core.model.reasons import Code, Refusal, as_refusal, prefixed
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.adoption import adoption_problem
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.copies import returns
-from mdcluster.core.rules.copies.erasing import at_path_only
+from mdcluster.core.rules.copies.erasing import at_path_only, protection
 from mdcluster.core.rules.copies.older import with_way_back
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.copies.twins import Clone, Undecided, naming_refusal
-from mdcluster.core.rules.creation import why_not_erase
 from mdcluster.core.rules.geometry import copies_of, survives_without
 from mdcluster.core.rules.hints import forget_command, remove_command
 from mdcluster.core.rules.statecheck import bitmap_problem
@@ -116,7 +115,7 @@ def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], scans: DeviceScan
         array, device = seen.ids_if_overwritten or (seen.array, seen.device)
         if array is None or parse_uuid(array) != parse_uuid(state.uuid):
             cause = f"{excerpt(name)} is not a member of array {state.name}"
-            raise RequestError(prefixed(cause, _describe_array_of(seen, arrays)))
+            raise RequestError(Hint(f"{cause}: ", _describe_array_of(seen, arrays)))
         refusal = naming_refusal(seen.path, seen.twin)
         if refusal and (args.force or not state.running or not _lists_original(seen, scans)):
             raise RequestError(refusal)
@@ -256,7 +255,7 @@ def _add_all(
     devices = [scan_of(name, scans) for name in names]
     members = [_new_member(state, seen, new_uuid) for seen in devices]
     if problem := why_not_claim(state.uuid, members, devices, arrays, args.force, Code.INVALID):
-        raise RequestError(prefixed(f"{state.name}: cannot add the device", problem))
+        raise RequestError(problem.prefixed(f"{state.name}: cannot add the device"))
     return [
         ChangeRequest(
             AddMember(state.uuid, new), args.force, warning=describe_overwritten_data(seen, arrays)
@@ -292,7 +291,7 @@ def add_or_re_add(
         return add(args, arrays, scans)
     again = ReAddMember(state.uuid, former.device, seen.path)
     others = [other for other in arrays if other is not state]
-    if isinstance(apply_change(state, again, others=others), Refused):
+    if isinstance(apply_change(state, again, others=others), Refusal):
         return add(args, arrays, scans)
     return ChangeRequest(again, args.force)
 
@@ -465,7 +464,7 @@ def erase(
         )
         raise RequestError(adopted_elsewhere_message(seen.path, seen.other_cluster, hint))
     if state.active or state.running or state.released:
-        raise RequestError(why_not_erase(device, seen.path, arrays))
+        raise RequestError(protection(device, seen.path, arrays))
     if survives_without(state, device):
         return ChangeRequest(RemoveMember(state.uuid, device)), erased
     return ChangeRequest(changes.ForgetArray(state.uuid)), erased
@@ -473,18 +472,18 @@ def erase(
 
 def predict_states(
     arrays: Sequence[ArrayState], request: ChangeRequest
-) -> tuple[tuple[ArrayState, ...], str]:
+) -> tuple[tuple[ArrayState, ...], Refusal | None]:
     """Predict the arrays after the change, for building a request's next step. If the writer is
     likely to refuse the change, return the unchanged arrays and the reason."""
     change = request.change
     if not isinstance(change, MemberChange):
-        return tuple(arrays), ""
+        return tuple(arrays), None
     state = next(state for state in arrays if state.uuid == change.array)
     others = [other for other in arrays if other is not state]
     after = apply_change(state, change, others=others, force=request.force)
-    if isinstance(after, Refused):
-        return tuple(arrays), as_refusal(after.why, Code.CONFLICT)
-    return tuple(after if one is state else one for one in arrays), ""
+    if isinstance(after, Refusal):
+        return tuple(arrays), after
+    return tuple(after if one is state else one for one in arrays), None
 
 
 def members_in_raid10_set(state: ArrayState, word: str) -> list[Member]:

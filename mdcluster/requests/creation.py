@@ -13,7 +13,7 @@ from mdcluster.core.model.changes import CreateArray, ForgetArray, NewMember
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.ids import MEMBERS_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
-from mdcluster.core.model.reasons import Code, Refusal, prefixed
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.refusal_texts import FORCE_HINT, OVERWRITE_HINT
 from mdcluster.core.rules.copies.twins import Clone, Undecided
 from mdcluster.core.rules.creation import name_conflict
@@ -119,7 +119,7 @@ def create(
     if args.size_sectors is None and not force:
         problem = _with_size_warning(problem, present, plan)
     if problem:
-        raise RequestError(prefixed(f"cannot create {name}", problem))
+        raise RequestError(problem.prefixed(f"cannot create {name}"))
     orders = ordered_mirror_sets(args.level, layout, args.raid_disks)
     recover = roles_to_recover(name, devices, orders, replaces, assume_clean=args.assume_clean)
     members = tuple(replace(m, role=-1) if m.role in recover else m for m in members)
@@ -154,7 +154,6 @@ def _previously_unreadable_ranges(
 
 def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> None:
     problem = name_problem(name)
-    problem = problem or name_conflict(name, arrays)
     wanted = args.raid_disks + args.spare_disks
     if not 0 <= args.spare_disks <= MEMBERS_MAX:
         problem = f"{args.spare_disks} spare devices; expected 0 to {MEMBERS_MAX}"
@@ -167,8 +166,8 @@ def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> 
             "you haven't given enough devices (real or missing) to create this array: "
             f"{len(args.devices)} of {wanted}"
         )
-    if problem:
-        raise RequestError(prefixed(f"cannot create {excerpt(name)}", problem))
+    if refusal := Refusal(Code.INVALID, problem) if problem else name_conflict(name, arrays):
+        raise RequestError(refusal.prefixed(f"cannot create {excerpt(name)}"))
 
 
 def _array_uuid(text: str | None, new_uuid: UuidFactory) -> UUID:

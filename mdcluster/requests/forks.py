@@ -12,7 +12,7 @@ from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.changes import AdoptArray, ArrayChange, FailMember, RemoveMember
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.refusal_texts import FORCE_HINT
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.forks import is_forked, state_of_half
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.errors import RequestError
@@ -119,8 +119,8 @@ def _change_requests(
     others = [other for other in arrays if other is not state]
     for change in changes:
         after = apply_change(state, change, others=others)
-        if isinstance(after, Refused):
-            raise RequestError(after.why)
+        if isinstance(after, Refusal):
+            raise RequestError(after)
         state = after
     steps = ((MemberArgs(args.proposal, state.uuid, x.path, force=True), x) for x in lost)
     adds = (build.add(step, (state, *others), {seen.path: seen}) for step, seen in steps)

@@ -1,7 +1,7 @@
 """Resolution of the names that users give to arrays, devices and nodes. It does no I/O."""
 
 import re
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from uuid import UUID
 
 from mdcluster.core.model.array import ArrayState, Member, Snapshot
@@ -48,15 +48,19 @@ def replace_uuids_with_paths(
             return f"{former_paths[device]} (member {number}, not found here)"
         return f"member {number}"
 
-    def convert(one: str) -> Hint:
-        parts = parts_of(one, cures_of(text))
-        return Hint(
-            *(_with_paths(x, paths) if isinstance(x, Cure) else _UUID.sub(name, x) for x in parts)
-        )
+    parts = parts_of(text)
+    return Hint(
+        *(_with_paths(x, paths) if isinstance(x, Cure) else _UUID.sub(name, x) for x in parts)
+    )
 
-    if isinstance(text, Refusal):
-        return Refusal(text.code, convert(text.given_cause), convert(text.hint), text.cures)
-    return str(convert(text))
+
+def reworded(refusal: Refusal, convert: Callable[[str], str]) -> Refusal:
+    """Convert the refusal's texts. Its list of cures keeps the UUIDs, which every node knows."""
+    cause, hint = (
+        convert(one if cures_of(one) else Hint.received(one, refusal.cures))
+        for one in (refusal.cause, refusal.hint)
+    )
+    return Refusal(refusal.code, cause, hint, refusal.cures)
 
 
 def _with_paths(cure: Cure, paths: Mapping[DeviceId, str]) -> Cure:

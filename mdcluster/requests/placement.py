@@ -5,7 +5,6 @@ from dataclasses import dataclass, replace
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import AddMember, CreateArray, NewMember, ReAddMember
-from mdcluster.core.model.reasons import prefixed
 from mdcluster.core.rules.site_placement import placement_problem
 from mdcluster.errors import RequestError
 from mdcluster.requests.change_request import ChangeRequest
@@ -41,7 +40,7 @@ def with_placement(
     if isinstance(change, CreateArray):
         change = replace(change, members=tuple(map(options.apply_to, change.members)))
         if not force and (problem := placement_problem(change)):
-            raise RequestError(prefixed(f"cannot create {change.name}", problem))
+            raise RequestError(problem.prefixed(f"cannot create {change.name}"))
         level, flagged = change.level, any(member.write_mostly for member in change.members)
     elif isinstance(change, AddMember | ReAddMember):
         level = next(state.level for state in arrays if state.uuid == change.array)

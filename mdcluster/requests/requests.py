@@ -51,7 +51,7 @@ from mdcluster.requests.failover import (
 )
 from mdcluster.requests.forks import resolve_fork
 from mdcluster.requests.import_clone import import_clone
-from mdcluster.requests.names import find_array, find_member, replace_uuids_with_paths
+from mdcluster.requests.names import find_array, find_member, replace_uuids_with_paths, reworded
 from mdcluster.requests.placement import MemberOptions, new_member_paths, with_placement
 from mdcluster.requests.scope import with_scope
 from mdcluster.status.failover.cures import adapt_refusal
@@ -130,10 +130,8 @@ class RequestBuilder:
             requests = await BUILDERS[verb](self, verb, args)
         except MdclusterError as error:
             if error.refusal.cures:
-                paths = self._devices.paths, self._devices.former_paths
-                text = adapt_refusal(error.refusal, self._view())
-                text = replace_uuids_with_paths(text, self._array_states(), *paths)
-                error.args = (text,)
+                refusal = adapt_refusal(error.refusal, self._view())
+                error.args = (self._with_paths(refusal, self._array_states()),)
             raise
         if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # Those two add their own warnings.
             requests = tuple(map(self._with_loss_warning, requests))
@@ -374,7 +372,7 @@ class RequestBuilder:
         if state is None or not had_role or seen.twin is not None or ends_array:
             return requests
         others = (await self._devices.present()).keys() - {seen.device}
-        warning = survivors.erasure_warning(Copies(state), seen.path, others)
+        warning = survivors.erasure_warning(Copies(state), seen.path, others) or ""
         return (*requests[:-1], replace(requests[-1], warning=warning))
 
     async def _manage(self, _verb: Verb, args: verbs.ManageArgs) -> Changes:
@@ -382,7 +380,9 @@ class RequestBuilder:
         arrays = self._array_states()
         new: dict[str, DeviceId] = {}  # UUIDs of added devices, which have no superblock yet
         requests: list[ChangeRequest] = []
-        refused = ""  # the first predicted refusal, which explains any later errors
+        refused: Refusal | None = (
+            None  # the first predicted refusal, which explains any later errors
+        )
         warnings: list[str] = []  # the warnings of all steps, since one confirmation overrides all
         for step, named in _expand_raid10_sets(args.steps, find_array(arrays, args.array)):
             device, by = new.get(named, named), new.get(step.by or "", step.by)
@@ -394,9 +394,7 @@ class RequestBuilder:
             try:
                 built = await self._build_member_step(step.verb, one, arrays)
             except RequestError as error:
-                earlier = replace_uuids_with_paths(
-                    refused, arrays, self._devices.paths, self._devices.former_paths
-                )
+                earlier = refused and self._with_paths(refused, arrays)
                 if earlier or error.refusal.code != Code.NEEDS_CONFIRMATION:
                     raise RequestError(earlier or error.refusal) from None
                 warnings.append(error.refusal.cause)
@@ -414,6 +412,10 @@ class RequestBuilder:
                 Refusal(Code.NEEDS_CONFIRMATION, "; ".join(warnings), OVERWRITE_HINT)
             )
         return tuple(requests)
+
+    def _with_paths(self, refusal: Refusal, arrays: Sequence[ArrayState]) -> Refusal:
+        paths = self._devices.paths, self._devices.former_paths
+        return reworded(refusal, lambda text: replace_uuids_with_paths(text, arrays, *paths))
 
     def _step_as_executed(self, step: MemberStep, request: ChangeRequest) -> MemberStep:
         """Return `step` as executed: with its actual action, and a device in place of a keyword."""

@@ -33,7 +33,9 @@ def split(
     uuid, name = ArrayId(str(uuid4())), array_name_of(args.name)
     change = SplitMember(state.uuid, member.device, uuid, name, now_s)
     path = paths.get(member.device, member.device)
-    return ChangeRequest(change, args.force, warning=split_warning(Copies(state), member, path))
+    return ChangeRequest(
+        change, args.force, warning=split_warning(Copies(state), member, path) or ""
+    )
 
 
 def named_snapshot(args: Args, view: NodeView) -> tuple[ArrayState, Snapshot] | None:

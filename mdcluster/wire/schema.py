@@ -136,7 +136,7 @@ def _check_str(value: Any) -> Any:
 def _truncate_text(value: Any) -> Any:
     """Truncate a human-readable text, so that a long path cannot make a message unsendable."""
     if isinstance(value, str):
-        value = str(value)  # A `str` subclass such as `Refusal` is sent as plain text.
+        value = str(value)  # A `str` subclass such as `Hint` is sent as plain text.
     if type(value) is not str or (value.isascii() and len(value) <= STR_MAX_BYTES):
         return _check_str(value)
     data = value.encode(errors="replace")  # A path that is not UTF-8 contains lone surrogates.

@@ -18,6 +18,7 @@ from mdcluster.core.rules.copies import survivors, verdicts, views
 from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.core.rules.geometry import survives_without, sync_end_sectors
 from mdcluster.core.rules.old_copies import min_current_version
+from mdcluster.core.writer.commit.rounds import prepare_failed
 from tests.scenarios import formatting
 from tests.scenarios.formatting import SECTORS_PER_MIB
 from tests.scenarios.script import ScenarioError
@@ -149,7 +150,9 @@ class Md(HostBase):
             disk.nonce = f"{effect.op}/{member.device}".encode()
             nonces.append((member.device, disk.nonce))
         problem = problem or ("" if self.gate_open else "the gate is shut")
-        return ev.NoncesWritten(effect.op, problem, () if problem else tuple(nonces))
+        if problem:
+            return ev.NoncesWritten(effect.op, prepare_failed(problem), ())
+        return ev.NoncesWritten(effect.op, None, tuple(nonces))
 
     def _erase(self, effect: fx.EraseSuperblock, problem: str) -> ev.Event:
         disk = self.disk(effect.device)

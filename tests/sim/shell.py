@@ -61,6 +61,7 @@ from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId
 from mdcluster.core.rules.copies.verdicts import Unusable, WriteVerdict
 from mdcluster.core.rules.old_copies import min_current_version
+from mdcluster.core.writer.commit.rounds import prepare_failed
 from tests.sim import leave_records
 from tests.sim.copying import WRITE_GATE_CLOSED, SyncSteps
 from tests.sim.disks import Disk, mask_of
@@ -271,7 +272,8 @@ class ArrayShell(SyncSteps):
             claimed = []
         else:
             self.nonces[effect.op] = [(disk, disk.nonce) for disk in disks]
-        self.done(effect, NoncesWritten(effect.op, problem, tuple(claimed)))
+        refusal = prepare_failed(problem) if problem else None
+        self.done(effect, NoncesWritten(effect.op, refusal, tuple(claimed)))
 
     def _claim(self, effect: WriteNonces, member: NewMember, disk: Disk) -> str:
         """Write a nonce, and return any error text. Only a new member loses its superblock."""

@@ -9,8 +9,9 @@ from mdcluster.core.model import changes as m
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import CommitVersion
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules import forks
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.creation import create
 from tests.scenarios.changes import Changes, new_member
 
@@ -23,7 +24,7 @@ class History:
     def commit(self, change):
         last = self.entries[-1]
         state = apply_change(last.state, change, others=(), on_members=last.version)
-        if not isinstance(state, Refused):
+        if not isinstance(state, Refusal):
             recent = (*last.recent_proposals, f"{self.name}{len(self.entries)}")[-4:]
             self.entries.append(Entry("r", last.version.next(self.term), state, recent))
 

@@ -40,7 +40,7 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId, Incarnation
-from mdcluster.core.model.reasons import Code, as_refusal
+from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules.geometry import NEAR_LAYOUT_BASE
 from mdcluster.core.rules.sync.unowned import reported_state
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, SIZE_SECTORS, Disk
@@ -72,6 +72,7 @@ class Command:
     force: bool = False
     answer: str = ""
     text: str = ""
+    code: str = ""
     attempts: int = 0
     daemons: set = field(default_factory=set)  # the daemons that have received this command
     issued_at_version: CommitVersion = (
@@ -80,7 +81,7 @@ class Command:
 
     @property
     def has_unknown_outcome(self):
-        return self.answer == "refused" and as_refusal(self.text).code == Code.OUTCOME_UNKNOWN
+        return self.answer == "refused" and self.code == Code.OUTCOME_UNKNOWN
 
     @property
     def is_finished(self) -> bool:
@@ -214,7 +215,7 @@ class Workload:
         request = self.commands.get(effect.proposal)
         if request is None:
             return
-        refused = effect.state == "refused" and as_refusal(effect.text).code != Code.NO_WRITER
+        refused = effect.refusal is not None and effect.refusal.code != Code.NO_WRITER
         refused = refused and not self.world.check.is_released(getattr(request.change, "array", ""))
         late = (
             effect.proposal in self.world.check.refusal_terms
@@ -234,6 +235,7 @@ class Workload:
                 self.world.event_counts["paused"] += 1
         if not request.is_finished:
             request.answer, request.text = effect.state, effect.text
+            request.code = effect.refusal.code if effect.refusal else ""
         if effect.state == "done":
             self.world.event_counts["wishes_done"] += 1
             self.world.check.answered_done(effect.proposal, request.change)

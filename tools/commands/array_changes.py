@@ -4,7 +4,7 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.json_records import from_json
 from mdcluster.control.verbs import SplitArgs, SyncActionName, Verb
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.model.reasons import Code, prefixed
+from mdcluster.core.model.reasons import Code
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Step
 from mdcluster.tools.commands.changes import ChangeRunner, done_text, new_proposal_id, request
@@ -87,6 +87,6 @@ def erase(runner: ChangeRunner, step: Step) -> None:
     try:
         request(runner, step)
     except RefusedError as error:
-        text = prefixed(f"Couldn't open {step.device} for write - not zeroing", error.refusal)
+        text = error.refusal.prefixed(f"Couldn't open {step.device} for write - not zeroing")
         runner.report_refusal(RefusedError(error.verb, text), device=step.device)
         runner.exit_code |= 2

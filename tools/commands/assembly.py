@@ -15,6 +15,7 @@ from itertools import islice
 from mdcluster.control.arrays import ArrayList, ArraySummary
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.verbs import AssembleArgs, NoArgs, Scope, Verb
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command, Step
@@ -184,7 +185,7 @@ def scope_of(command: Command) -> Scope | None:
 
 
 def _assemble_refusal(text: str) -> RefusedError:
-    return RefusedError(Verb.ASSEMBLE, text)
+    return RefusedError(Verb.ASSEMBLE, Refusal(Code.FAILED, text))
 
 
 def _line_matches(line: ArrayLine, array: ArraySummary) -> bool:

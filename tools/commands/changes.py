@@ -138,7 +138,7 @@ class ChangeRunner:
         self.results.append({"action": error.verb, **subject, **outcome})
         if cures := error.refusal.cures:
             self.results[-1]["cures"] = cures
-        self.output.error(error.refusal)
+        self.output.error(error.refusal.text)
 
     def report_waiting(self, reply: Reply) -> None:
         if reply.text and reply.text != self._last_wait_text:

@@ -4,7 +4,7 @@ import os
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import GrowArgs, Verb
-from mdcluster.core.model.cures import Cure, mdcadm, size_option
+from mdcluster.core.model.cures import Cure, Hint, mdcadm, size_option
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
@@ -23,7 +23,7 @@ def grow(runner: ChangeRunner) -> None:
     undo = _confirm_shrink(runner, args)
     reply = runner.send(Verb.GROW, args)
     if undo:  # Only refusals arrive with their cures, which the layout needs.
-        reply = reply._replace(text=Refusal("", reply.text, cures=(undo,)))
+        reply = reply._replace(text=Hint.received(reply.text, (undo,)))
     device = array_path(args.array)
     text = f"raid_disks for {device} set to {args.raid_disks}"
     action = f"give {device} {args.raid_disks} raid devices"

@@ -72,9 +72,7 @@ def _resolve_names(given: tuple[str, ...], client: Client) -> frozenset[str]:
     names = {array.uuid: array.name for array in known} | {a.name: a.name for a in known}
     for name in given:
         if name not in names:
-            raise RefusedError(
-                Verb.WHY, Refusal(Code.NOT_FOUND, f"no array {name} in this cluster")
-            )
+            raise RefusedError(Verb.WHY, Refusal(Code.FAILED, f"no array {name} in this cluster"))
     return frozenset(names[name] for name in given)
 
 
@@ -183,7 +181,7 @@ def wait_clean(command: Command, client: Client, output: Output) -> int:
     names = [step.device for step in command.steps if step.device] or [a.name for a in arrays]
     for name in names:
         if name not in known:
-            output.error(Refusal(Code.NOT_FOUND, f"no array {name} in this cluster"))
+            output.error(f"no array {name} in this cluster")
     if command.has("json"):
         output.print_json({"results": [{"array": n, "clean": True} for n in names if n in known]})
     return 0 if known.issuperset(names) else EXIT_WAIT_ERROR

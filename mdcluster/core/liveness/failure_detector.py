@@ -526,9 +526,9 @@ class FailureDetector:
         if incarnation in self.fencing:
             self._record_fenced(incarnation, "confirmed by an administrator")
 
-    def storage_error_of(self, node: NodeId) -> str:
-        """Return why a live node cannot write its state directory, or '' if it can."""
-        return self.peers[node].storage_error if node in self.peers and self.alive(node) else ""
+    def storage_error_of(self, node: NodeId) -> str | None:
+        """Return why a live node cannot write its state directory, or None if it can."""
+        return self.peers[node].storage_error if node in self.peers and self.alive(node) else None
 
     def waiting(self) -> list[Wait]:
         out = [

@@ -48,7 +48,7 @@ from mdcluster.core.model.cures import Hint, mdcadm, start_arguments
 from mdcluster.core.model.foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import ARRAYS_MAX, ARRAYS_PER_MESSAGE_MAX, ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.core.model.reasons import Code, ReplyState, as_refusal
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules.copies import overwritten
 from mdcluster.core.rules.data_loss import is_dispensable
@@ -197,13 +197,15 @@ class Departures:
             array, device, why, seen_by, rewritten, True, unreachable, bad_sectors=found
         )
 
-        def outcome(state: ReplyState, text: str) -> None:
-            if state == ReplyState.REFUSED:
-                self._on_fail_member_refused(change, kind, text)
+        def outcome(refusal: Refusal | None) -> None:
+            if refusal:
+                self._on_fail_member_refused(change, kind, refusal)
 
         self._proposer.propose_internal(change, outcome)
 
-    def _on_fail_member_refused(self, change: FailMember, kind: FailureKind, refusal: str) -> None:
+    def _on_fail_member_refused(
+        self, change: FailMember, kind: FailureKind, refusal: Refusal
+    ) -> None:
         array, device = change.array, change.device
         retry_timer = (FAILURE_RETRY_TIMER, array, device, change.why, kind.value)
         # md cannot apply a state that needs a member which it has dropped for missing writes.
@@ -223,8 +225,8 @@ class Departures:
         # A refusal may also mean that this is the last good member, unknown to this node so far.
         by_policy = self._env.config.local_fault == "leave" and survives_without(newest, device)
         stays = kind in (FailureKind.UNREACHABLE, FailureKind.REFUSED) and not by_policy
-        if as_refusal(refusal).code == Code.LEAVE_ARRAY and not stays:
-            self.leave(array, refusal)
+        if refusal.code == Code.LEAVE_ARRAY and not stays:
+            self.leave(array, refusal.text)
         elif survives_without(state, device):
             self._env.set_timer_in(retry_timer, self._env.timing.retry_max_ms)
         elif missed_writes:
@@ -322,9 +324,9 @@ class Departures:
         """Propose this node's departure from the array until it commits, since peers wait for it.
         `join_epoch` numbers this node's joins, so that a late proposal cannot end a later join."""
 
-        def outcome(state: ReplyState, text: str) -> None:
+        def outcome(refusal: Refusal | None) -> None:
             settled = array in self._departure_committed or self._replica.is_released(array)
-            if state == ReplyState.REFUSED and not settled:
+            if refusal and not settled:
                 key = (DEPARTURE_RETRY_TIMER, array, str(join_epoch), "clean" if clean else "dirty")
                 self._env.set_timer_in(key, self._env.timing.retry_max_ms)
                 self._refused_departures[array] = _RefusedDeparture(self._term(), join_epoch, clean)

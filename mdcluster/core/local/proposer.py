@@ -29,7 +29,7 @@ PROPOSALS_MAX = 256
 DELAY_PER_QUEUED_PROPOSAL_MS = 10
 """The extra retry delay for each pending proposal beyond the first `ARRAYS_PER_MESSAGE_MAX`."""
 
-OnOutcome = Callable[[ReplyState, str], None]
+OnOutcome = Callable[[Refusal | None], None]  # It gets None once the change is committed.
 """Receives the outcome of the daemon's own proposal: 'done' or 'refused', and an explanation."""
 
 
@@ -93,7 +93,7 @@ class Proposer:
             return
         if len(self.pending) >= PROPOSALS_MAX:
             text = f"{PROPOSALS_MAX} changes are already queued on this node; try again later"
-            self._env.emit(ClientReply(proposal, ReplyState.REFUSED, Refusal(Code.BUSY, text)))
+            self._env.emit(ClientReply.refusing(proposal, Refusal(Code.BUSY, text)))
             return
         self._add(proposal, PendingProposal(changes, force, self._env.now_ms, None, dry_run))
 
@@ -103,14 +103,14 @@ class Proposer:
             start = pending.changes[-1]
             if isinstance(start, StartArray) and start.exclusive and start.array == stop.array:
                 why = Refusal(Code.OUTCOME_UNKNOWN, "cancelled by --deactivate or --stop")
-                self._finish(proposal, ReplyState.REFUSED, why)
+                self._finish(proposal, why)
 
     def fail_starts(self, array: str, cause: str) -> None:
         """Report that the array does not run here, although it may have started elsewhere."""
         for proposal, pending in list(self.pending.items()):
             start = pending.changes[-1]
             if isinstance(start, StartArray) and start.array == array and pending.sent:
-                self._finish(proposal, ReplyState.REFUSED, Refusal(Code.OUTCOME_UNKNOWN, cause))
+                self._finish(proposal, Refusal(Code.OUTCOME_UNKNOWN, cause))
 
     def _add(self, proposal: str, pending: PendingProposal) -> None:
         self.pending[proposal] = pending
@@ -128,7 +128,7 @@ class Proposer:
         change = pending.changes[-1]
         if isinstance(change, TransferWriter) and change.target == writer and not pending.dry_run:
             # The target is already the writer, and resending could pass the role back and forth.
-            self._finish(proposal, ReplyState.DONE, "")
+            self._finish(proposal, None)
             return
         if writer is not None:
             pending.sent = not pending.dry_run
@@ -137,7 +137,7 @@ class Proposer:
         elif self._has_timed_out(pending):
             text = f"no writer: {self._why_no_writer()}"
             why = Refusal(Code.NO_WRITER, text, refusal_texts.NOTHING_CHANGED)
-            self._finish(proposal, ReplyState.REFUSED, why)
+            self._finish(proposal, why)
             return
         else:
             self._report_waiting(proposal, f"waiting for a writer: {self._why_no_writer()}")
@@ -178,18 +178,18 @@ class Proposer:
             if _may_commit_later(self.pending[msg.proposal], msg.term):
                 cause = f"the writer changed during the request, and the new one says: {why}"
                 why = Refusal(Code.OUTCOME_UNKNOWN, cause, "the array may still appear later")
-            self._finish(msg.proposal, ReplyState.REFUSED, why)
+            self._finish(msg.proposal, why)
         else:
-            self._finish(msg.proposal, ReplyState.DONE, msg.text)
+            self._finish(msg.proposal, None)
 
     def on_dry_run_reply(self, msg: DryRunReply) -> None:
         if msg.proposal not in self.pending:
             return
         if msg.plan is None:
             why = refusal_texts.parse_refusal(msg.code, msg.refusal, from_wire(msg.cures))
-            self._finish(msg.proposal, ReplyState.REFUSED, why)
+            self._finish(msg.proposal, why)
         else:
-            self._finish(msg.proposal, ReplyState.DONE, "", msg.plan)
+            self._finish(msg.proposal, None, msg.plan)
 
     def _report_waiting(self, proposal: str, text: str) -> None:
         pending = self.pending[proposal]
@@ -198,14 +198,16 @@ class Proposer:
             self._env.emit(ClientReply(proposal, ReplyState.WAITING, text))
 
     def _finish(
-        self, proposal: str, state: ReplyState, text: str, plan: DryRunPlan | None = None
+        self, proposal: str, refusal: Refusal | None, plan: DryRunPlan | None = None
     ) -> None:
         pending = self.pending.pop(proposal)
         self._env.timers.cancel((TIMER, proposal))
         if pending.on_outcome is not None:
-            pending.on_outcome(state, text)
+            pending.on_outcome(refusal)
+        elif refusal:
+            self._env.emit(ClientReply.refusing(proposal, refusal))
         else:
-            self._env.emit(ClientReply(proposal, state, text, plan))
+            self._env.emit(ClientReply(proposal, ReplyState.DONE, "", plan))
 
 
 def _may_commit_later(pending: PendingProposal, term: int) -> bool:

@@ -93,7 +93,7 @@ class RoundResponder:
             del self._newest_prepare[next(iter(self._newest_prepare))]
         return msg.op < newest.op and (msg.stopping or newest.stopping)
 
-    def _refusal(self, msg: Prepare) -> str:
+    def _refusal(self, msg: Prepare) -> str | None:
         if self._departures.shutting_down:
             return SHUTTING_DOWN
         if self._spectator() and not (msg.stopping or msg.readonly or msg.paths_are_local):
@@ -109,7 +109,7 @@ class RoundResponder:
         if opens and self._departures.still_runs(msg.array):
             # Refuse the join: md could acknowledge an old write that a resync has since undone.
             return STILL_RUNS
-        return ""
+        return None
 
     def on_prepared(self, ev: Prepared) -> None:
         request = self._requests.get(ev.op)

@@ -15,7 +15,7 @@ from mdcluster.core.events import RestartRequested
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.model.changes import SetRestart
 from mdcluster.core.model.cluster import Restart
-from mdcluster.core.model.reasons import ReplyState
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.quorum.stable_state import StableState
 
 
@@ -38,8 +38,8 @@ class RestartAnnouncer:
         self.committed_window_ms = 0
 
     def announce(self, ev: RestartRequested) -> None:
-        def on_outcome(state: ReplyState, _: str) -> None:
-            if state == ReplyState.DONE:
+        def on_outcome(refusal: Refusal | None) -> None:
+            if refusal is None:
                 self.committed_window_ms = ev.window_ms
                 self._env.emit(ExtendWatchdog(ev.window_ms))
 

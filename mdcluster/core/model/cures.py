@@ -48,6 +48,13 @@ class Hint(str):
         self.cures = tuple(cure for cures in found for cure in cures)
         return self
 
+    @classmethod
+    def received(cls, text: str, cures: tuple[Cure, ...]) -> Self:
+        """Join a text and the list of cures that came with it. `parts_of` finds them in it."""
+        self = super().__new__(cls, text)
+        self.parts, self.cures = (), cures
+        return self
+
 
 def run_first(*arguments: str, node: str = "") -> Hint:
     return Hint("run ", mdcadm(*arguments, node=node), " first")

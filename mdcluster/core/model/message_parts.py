@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from mdcluster.core.model.cures import Cure, Hint, cures_of
-from mdcluster.core.model.reasons import Refusal
 
 _UUID: Final = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _PATH: Final = r"""'[^']*'(?:"'"'[^']*')*|[^\s;']*[^\s;,')]"""
@@ -16,9 +15,7 @@ _PATH: Final = r"""'[^']*'(?:"'"'[^']*')*|[^\s;']*[^\s;,')]"""
 
 def parts_of(text: str, cures: tuple[Cure, ...] = ()) -> Iterator[str | Cure]:
     """Yield prose and cures in order. `cures` is the list that came with a received text."""
-    if isinstance(text, Refusal) and (cures_of(text.given_cause) or cures_of(text.hint)):
-        text = Hint(text.given_cause, "; " if text.hint else "", text.hint)
-    if isinstance(text, Hint) and text.cures:
+    if isinstance(text, Hint) and text.parts and text.cures:
         for part in text.parts:
             yield from (part,) if isinstance(part, Cure) else parts_of(part)
     else:

@@ -1,13 +1,13 @@
-"""Reason codes, which let programs tell refusals apart.
+"""Refusals, and the reason codes that let programs tell them apart.
 
 Messages are for people and may be reworded in any release. Codes are only ever added, and travel
 as plain strings, so that a receiver can pass on a code that it does not know.
 """
 
 from enum import StrEnum
-from typing import Self
+from typing import Literal, NamedTuple
 
-from mdcluster.core.model.cures import Cure, Hint, cures_of
+from mdcluster.core.model.cures import Cure, Hint
 
 
 class ReplyState(StrEnum):
@@ -41,36 +41,39 @@ class Code(StrEnum):
     FAILED = "failed"
 
 
-class Refusal(str):
-    """A refusal text of the form "cause; hint" that also carries a reason code and cures.
-
-    String operations return a plain `str`. Use `prefixed` to add context and keep the code.
-    """
+class Refusal(NamedTuple):
+    """Why a request is refused. `cause` and `hint` may be `Hint` strings, which carry cures."""
 
     code: str
     cause: str
-    hint: str
-    cures: tuple[Cure, ...]
-    given_cause: str  # like `cause`, but still a `Hint` if it was one
+    hint: str = ""
+    listed_cures: tuple[Cure, ...] = ()  # The cures of a received refusal arrive beside its text.
 
-    def __new__(cls, code: str, cause: str, hint: str = "", cures: tuple[Cure, ...] = ()) -> Self:
-        """`cures` defaults to the cures of `cause` and `hint`, which may be `Hint` strings."""
-        self = super().__new__(cls, f"{cause}; {hint}" if hint else cause)
-        self.code, self.cause, self.hint = str(code), str(cause), hint
-        self.given_cause = cause
-        self.cures = cures or (*cures_of(cause), *cures_of(hint))
-        return self
+    @property
+    def cures(self) -> tuple[Cure, ...]:
+        return self.listed_cures or self.text.cures
 
-    def __reduce__(self) -> tuple[type[Self], tuple[str, str, str, tuple[Cure, ...]]]:
-        return type(self), (self.code, self.cause, str(self.hint), self.cures)
+    @property
+    def text(self) -> Hint:
+        """The message, "cause; hint", with its cures. It is for a place that needs no code."""
+        whole = Hint(self.cause, "; " if self.hint else "", self.hint)
+        return whole if whole.cures else Hint.received(whole, self.listed_cures)
+
+    def __str__(self) -> str:
+        return str(self.text)
+
+    def prefixed(self, context: str) -> "Refusal":
+        return self._replace(cause=Hint(context, ": ", self.cause))
 
 
-def as_refusal(text: str, default: Code = Code.FAILED) -> Refusal:
-    return text if isinstance(text, Refusal) else Refusal(default, text)
+class Waiting(NamedTuple):
+    why: str
 
 
-def prefixed(context: str, text: str) -> str:
-    """Return "context: text", with the code of `text` if it has one."""
-    if isinstance(text, Refusal):
-        return Refusal(text.code, Hint(context, ": ", text.given_cause), text.hint, text.cures)
-    return Hint(context, ": ", text) if cures_of(text) else f"{context}: {text}"
+Answer = Refusal | Waiting | Literal[ReplyState.DONE]
+"""The writer's verdict on a proposal. After `Waiting`, the proposer asks again."""
+
+
+def conflict(cause: str) -> Refusal:
+    """Refuse a change that does not fit the present state. Most rules use this code."""
+    return Refusal(Code.CONFLICT, cause)

@@ -283,7 +283,7 @@ class Election:
         why = self._vote_refusal(sender.node, msg.clusterips_digest, transfer=0)
         if not why and msg.term <= self._stable_state.term:
             why = f"term {msg.term} is not above {self._stable_state.term}"
-        self._env.send(sender.node, PreVoteReply(self._stable_state.term, not why, why))
+        self._env.send(sender.node, PreVoteReply(self._stable_state.term, not why, why or ""))
 
     def on_pre_vote_reply(self, sender: Incarnation, msg: PreVoteReply) -> None:
         if self.role is not Role.PRE_CANDIDATE or self.ineligible_reason:
@@ -343,7 +343,7 @@ class Election:
         if self.role is Role.CANDIDATE:
             self.role = Role.FOLLOWER
 
-    def _vote_refusal(self, candidate: NodeId, clusterips_digest: str, transfer: int) -> str:
+    def _vote_refusal(self, candidate: NodeId, clusterips_digest: str, transfer: int) -> str | None:
         # This node votes even if it believes that it is no voter. A commit that it has not seen may
         # have admitted it, and the candidate's voter set decides (Ongaro 2014, section 4.1).
         if self.ineligible_reason:
@@ -358,7 +358,7 @@ class Election:
         named = transfer != 0 and transfer == self._stable_state.term
         if self.must_refuse_candidates and not named:
             return f"follows {self._env.name_of(self.writer or self._env.me.node)}"
-        return ""
+        return None
 
     def on_request_vote(self, sender: Incarnation, msg: RequestVote) -> None:
         why = self._vote_refusal(sender.node, msg.clusterips_digest, msg.transfer_term)

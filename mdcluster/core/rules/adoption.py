@@ -13,7 +13,7 @@ from mdcluster.core.model.changes import AdoptArray, ArrayChange, ReleaseArray
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.ids import ARRAYS_MAX, Incarnation, NodeId
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.model.reasons import Code, Refusal, conflict
 from mdcluster.core.rules.data_loss import loss_warning
 from mdcluster.core.rules.geometry import has_redundancy, needs_sync
 from mdcluster.core.rules.hints import restore_mirror_hint, wait_for_sync_hint
@@ -27,7 +27,7 @@ ADOPTED_BITMAP_SLOT = BitmapSlot(0, Incarnation(NodeId("md-cluster"), "adopted")
 """The slot that receives the dirty bits of an adopted md-cluster array, until their resync."""
 
 
-def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
+def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> Refusal | None:
     state, known = change.state, tuple(others)
     problems = validate(state)
     if problems or state.uuid != change.array or len(change.paths) != len(state.members):
@@ -61,10 +61,10 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
                 return Refusal(
                     Code.CONFLICT, f"{name}: {path} is already a member of array {other.name}"
                 )
-    return ""
+    return None
 
 
-def release_array(state: ArrayState, force: bool) -> ArrayState | str:
+def release_array(state: ArrayState, force: bool) -> ArrayState | Refusal:
     """Return the released state or a refusal. `force` allows missing members and bad sectors."""
     if state.released:
         return state
@@ -108,7 +108,7 @@ def release_array(state: ArrayState, force: bool) -> ArrayState | str:
     )
 
 
-def release_refusal(state: ArrayState, change: ArrayChange) -> str:
+def release_refusal(state: ArrayState, change: ArrayChange) -> Refusal | None:
     if not state.released or Policy.ALLOWED_IF_RELEASED in policy_of(change):
-        return ""
-    return f"{state.name} is being released; see mdcadm --why"
+        return None
+    return conflict(f"{state.name} is being released; see mdcadm --why")

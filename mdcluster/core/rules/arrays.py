@@ -38,7 +38,7 @@ from mdcluster.core.model.ids import (
     DeviceId,
     Incarnation,
 )
-from mdcluster.core.model.reasons import Code, Refusal, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, conflict
 from mdcluster.core.rules import re_add, site_loss, site_placement, snapshots
 from mdcluster.core.rules.adoption import adoption_problem, release_array, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, trust_bitmap
@@ -71,12 +71,6 @@ from mdcluster.core.rules.sync.operations import (
     without_scrub,
 )
 
-
-@dataclass(frozen=True, slots=True)
-class Refused:
-    why: str
-
-
 INVALID_STATE_MESSAGE = (
     "internal error: the change would produce an invalid state (please report this)"
 )
@@ -100,7 +94,7 @@ def apply_change(
     force: bool = False,
     on_members: CommitVersion = ZERO_VERSION,
     now_s: int = 0,
-) -> ArrayState | Refused:
+) -> ArrayState | Refusal:
     """Return the new state, the same object if nothing changes, or a refusal.
 
     `others` are the cluster's other arrays, across which names and devices must be unique.
@@ -109,7 +103,7 @@ def apply_change(
     `updated_s`.
     """
     context = _ChangeContext(tuple(others), prepared, force, on_members)
-    result: ArrayState | str
+    result: ArrayState | Refusal
     if isinstance(change, changes.CreateArray):
         result = _create(state, change, context)
     elif isinstance(change, changes.AdoptArray):
@@ -128,14 +122,14 @@ def apply_change(
         interrupts = Policy.REFUSED_DURING_SYNC in policy_of(change)
         idle = scrubs.give_way(state) if interrupts else state
         result = refusal or _HANDLERS[type(change)](idle, change, context)
-    if isinstance(result, str):
-        return Refused(result)
+    if isinstance(result, Refusal):
+        return result
     if result is state:
         return state
     result = scrubs.follow(state, _apply_consequences(result), change)
     result = trust.follow(state, result, change)
     if problems := validate(result):
-        return Refused(f"{result.name}: {INVALID_STATE_MESSAGE}: {'; '.join(problems)}")
+        return conflict(f"{result.name}: {INVALID_STATE_MESSAGE}: {'; '.join(problems)}")
     return replace(result, updated_s=now_s) if now_s else result
 
 
@@ -144,16 +138,18 @@ def apply_change(
 
 def _create(
     state: ArrayState | None, change: changes.CreateArray, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     if state is not None:
-        return f"cannot create {change.name!r}: UUID {change.array} belongs to array {state.name}"
+        return conflict(
+            f"cannot create {change.name!r}: UUID {change.array} belongs to array {state.name}"
+        )
     problem = creation_problem(change, context.others, context.force)
     return problem or _with_running_nodes(create(change), context.prepared)
 
 
 def _adopt(
     state: ArrayState | None, change: changes.AdoptArray, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     if state is not None and resolves_fork(change):
         return keep_other_half(state, change, context.others)
     known = context.others if state is None else (*context.others, state)
@@ -163,11 +159,13 @@ def _adopt(
 
 def _start(
     state: ArrayState, change: changes.StartArray, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     if change.readonly and state.running and not state.readonly:
-        return Hint(f"{state.name} is already running; run ", mdcadm("--readonly", state.name))
+        return conflict(
+            Hint(f"{state.name} is already running; run ", mdcadm("--readonly", state.name))
+        )
     if change.sync_only and (state.active or not unowned.is_unowned(state)):
-        return f"{state.name} has an owner, is shared, or was stopped"
+        return conflict(f"{state.name} has an owner, is shared, or was stopped")
     started = mark_started_on(state, change.node)
     if change.sync_only or state.kept_stopped:
         started = replace(started, sync_only=change.sync_only, kept_stopped=False)
@@ -183,7 +181,7 @@ def _start(
 
 def _stop(
     state: ArrayState, change: changes.StopArray, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     if change.node is None and state.exclusive and not state.kept_stopped:
         state = replace(state, kept_stopped=True)
     if not state.active:
@@ -204,7 +202,7 @@ def _set_exclusive(
 
 def _restore_superblocks(
     state: ArrayState, change: changes.RestoreSuperblocks, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     if state.running:
         return Refusal(
             Code.CONFLICT, f"{state.name} is running", run_first(*stop_arguments(state.name))
@@ -229,24 +227,26 @@ _BITMAP_RESYNC_REFUSAL = (
 )
 
 
-def _paused_or_readonly_refusal(state: ArrayState, change: changes.ArrayChange) -> str:
+def _paused_or_readonly_refusal(state: ArrayState, change: changes.ArrayChange) -> Refusal | None:
     if not (state.sync_blocked and Policy.CAUSES_SYNC in policy_of(change)):
-        return ""
+        return None
     if state.readonly:
-        return Hint(f"{state.name} is read-only; ", run_first("--readwrite", state.name))
-    return Hint(f"{state.name} is paused; ", run_first("--resume", state.name))
+        return conflict(Hint(f"{state.name} is read-only; ", run_first("--readwrite", state.name)))
+    return conflict(Hint(f"{state.name} is paused; ", run_first("--resume", state.name)))
 
 
 def _set_readonly(
     state: ArrayState, change: changes.SetReadonly, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     if change.on == state.readonly:
         return state
     if not state.active or state.sync_only:
         start = start_arguments(state.name, exclusive=state.exclusive)
         if change.on and not state.exclusive:
-            return Hint(f"{state.name} is stopped; start it with ", mdcadm(*start, "--readonly"))
-        return Hint(f"{state.name} is stopped; ", run_first(*start))
+            return conflict(
+                Hint(f"{state.name} is stopped; start it with ", mdcadm(*start, "--readonly"))
+            )
+        return conflict(Hint(f"{state.name} is stopped; ", run_first(*start)))
     if change.on and state.old_size_sectors is not None:
         return Refusal(
             Code.BUSY, f"{state.name}: a resize has not reached every node yet; try again"
@@ -260,7 +260,7 @@ def _set_readonly(
 
 def _set_paused(
     state: ArrayState, change: changes.SetPaused, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     if change.on == (state.paused_since_s > 0):
         return state
     if change.on and is_resyncing_dead_nodes(state):
@@ -271,7 +271,9 @@ def _set_paused(
 # --- running nodes and their bitmap slots ------------------------------------------------------
 
 
-def _with_running_nodes(state: ArrayState, incarnations: Iterable[Incarnation]) -> ArrayState | str:
+def _with_running_nodes(
+    state: ArrayState, incarnations: Iterable[Incarnation]
+) -> ArrayState | Refusal:
     """Add `incarnations` to `running` until bitmap slots run out. Refuse only if none is added."""
     new = [incarnation for incarnation in incarnations if incarnation not in state.running]
     if new and state.active and not unused_slot_indexes(state):
@@ -281,16 +283,16 @@ def _with_running_nodes(state: ArrayState, incarnations: Iterable[Incarnation]) 
     refusals = []
     for incarnation in new:
         joined = _with_running_node(state, incarnation)
-        if isinstance(joined, str):
+        if isinstance(joined, Refusal):
             refusals.append(joined)
         else:
             state = joined
     return refusals[0] if refusals and len(refusals) == len(new) else state
 
 
-def _with_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayState | str:
+def _with_running_node(state: ArrayState, incarnation: Incarnation) -> ArrayState | Refusal:
     if not state.is_started_on(incarnation.node):
-        return f"{state.name}: {incarnation.node} cannot join a stopped array"
+        return conflict(f"{state.name}: {incarnation.node} cannot join a stopped array")
     if state.slot_of(incarnation) is not None and _rejoin_awaits_resync(state):
         return Refusal(
             Code.BUSY,
@@ -367,7 +369,7 @@ def _restart_recoveries(state: ArrayState) -> ArrayState:
 
 def _remove_running_node(
     state: ArrayState, change: changes.RemoveRunningNode, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     return (
         _without_running_node(state, change.incarnation)
         if _matches_join_epoch(state, change)
@@ -415,7 +417,7 @@ def _as_orphaned_slot(slot: BitmapSlot) -> BitmapSlot:
 
 def _end_incarnation(
     state: ArrayState, change: changes.EndIncarnation, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     if not _matches_join_epoch(state, change):
         return state
     if not state.trusts_bitmap:
@@ -451,7 +453,7 @@ def _recover_first_hint(state: ArrayState) -> Hint:
 
 def _fail_member(
     state: ArrayState, change: changes.FailMember, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     member = state.member(change.device)
     if member is None:
         return _no_such_device(state, change.device, "set faulty")
@@ -492,13 +494,13 @@ def _fail_member(
 
 def _defer_fence(
     state: ArrayState, change: changes.DeferFence, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     if change.incarnation not in state.running:
         return state
     for member in (m for m in state.writable if m.device in change.devices):
         failure = changes.FailMember(state.uuid, member.device, "", io_error=True, site_loss=True)
         failed = _fail_member(state, failure, context)
-        if isinstance(failed, str):
+        if isinstance(failed, Refusal):
             return failed
         state = failed
     return site_loss.defer_fence(state, change)
@@ -506,12 +508,12 @@ def _defer_fence(
 
 def _split_member(
     state: ArrayState, change: changes.SplitMember, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     snapshot = snapshots.new_snapshot(state, change, context.others, context.force)
-    if isinstance(snapshot, str):
+    if isinstance(snapshot, Refusal):
         return snapshot
     failed = _fail_member(state, changes.FailMember(state.uuid, change.device, "split"), context)
-    return failed if isinstance(failed, str) else replace(failed, snapshot=snapshot)
+    return failed if isinstance(failed, Refusal) else replace(failed, snapshot=snapshot)
 
 
 def _reserve_dirty_slots(state: ArrayState) -> ArrayState:
@@ -521,23 +523,25 @@ def _reserve_dirty_slots(state: ArrayState) -> ArrayState:
 
 def _remove(
     state: ArrayState, change: changes.RemoveMember, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     member = state.member(change.device)
     if member is None:
         return _no_such_device(state, change.device, "remove")
     if member.state not in (MemberState.FAULTY, MemberState.SPARE):
         if state.active or state.running:
-            return Hint(
-                f"{state.name}: hot remove failed for {change.device}: Device or resource busy "
-                f"(it is {member.state.label}); ",
-                run_first(state.name, "--fail", change.device)
-                if survives_without(state, change.device)
-                else Hint("it has the last copy of some data, so ", _recover_first_hint(state)),
+            return conflict(
+                Hint(
+                    f"{state.name}: hot remove failed for {change.device}: Device or resource busy "
+                    f"(it is {member.state.label}); ",
+                    run_first(state.name, "--fail", change.device)
+                    if survives_without(state, change.device)
+                    else Hint("it has the last copy of some data, so ", _recover_first_hint(state)),
+                )
             )
         failed = _fail_member(
             state, changes.FailMember(state.uuid, change.device, "removed"), context
         )
-        if isinstance(failed, str):
+        if isinstance(failed, Refusal):
             return failed
         state, member = failed, replace(member, bitmap_covered=False)
     left = tuple(m for m in state.members if m.device != change.device)
@@ -545,12 +549,14 @@ def _remove(
     return replace(state, members=left, removed=removed[-state.raid_disks :])
 
 
-def _add(state: ArrayState, change: changes.AddMember, context: _ChangeContext) -> ArrayState | str:
+def _add(
+    state: ArrayState, change: changes.AddMember, context: _ChangeContext
+) -> ArrayState | Refusal:
     new = change.member
     present = state.member(new.device)
     if present is not None:
         why = already_member_hint(state, present, new.path)
-        return prefixed(f"{state.name}: cannot add the device", why)
+        return conflict(why).prefixed(f"{state.name}: cannot add the device")
     if len(state.members) >= MEMBERS_MAX:
         return Refusal(
             Code.LIMIT,
@@ -559,7 +565,7 @@ def _add(state: ArrayState, change: changes.AddMember, context: _ChangeContext) 
             run_first(state.name, "--remove", DEVICE),
         )
     if problem := device_problem(new, state.used_sectors, context.others):
-        return prefixed(f"{state.name}: cannot add the device", problem)
+        return problem.prefixed(f"{state.name}: cannot add the device")
     number = _unused_device_number(state)
     spare = to_member(new, number, -1, MemberState.SPARE)
     state = replace(
@@ -581,7 +587,7 @@ def _unused_device_number(state: ArrayState) -> int:
 
 def _re_add(
     state: ArrayState, change: changes.ReAddMember, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     former = state.removed_member(change.device)
     member = state.member(change.device) or former
     refused = f"{state.name}: --re-add of {change.path or change.device} is not possible"
@@ -592,7 +598,7 @@ def _re_add(
         cause = f"{refused}: the array has {MEMBERS_MAX} members"
         return Refusal(Code.LIMIT, cause, run_first(state.name, "--remove", DEVICE))
     if member.state is not MemberState.FAULTY:
-        return f"{refused}: it is already {member.state.label}"
+        return conflict(f"{refused}: it is already {member.state.label}")
     if change.automatic and not _is_failed_by_io_error(state, change.device):
         return Refusal(Code.CONFLICT, f"{refused} automatically: an administrator took it out")
     if _in_bitmap_resync(state):
@@ -600,7 +606,7 @@ def _re_add(
     if state.snapshot is not None and state.is_snapshot_member(change.device):
         return _start_recovery(replace(state, snapshot=None), member, state.snapshot.role)
     role = re_add.role_for_re_add(state, member, refused)
-    if isinstance(role, str):
+    if isinstance(role, Refusal):
         return role
     if former is not None:
         removed = tuple(m for m in state.removed if m is not former)
@@ -623,13 +629,13 @@ def _is_failed_by_io_error(state: ArrayState, device: DeviceId) -> bool:
 
 def _replace(
     state: ArrayState, change: changes.ReplaceMember, context: _ChangeContext
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     if change.by and state.member(change.device) in returns.role_holders(Copies(state)):
         taken = _activate_spares(state, reached={change.by})
         if taken is not state:
             return taken
     new = replacement_for(state, change)
-    if isinstance(new, str):
+    if isinstance(new, Refusal):
         return new
     if (
         new not in state.members
@@ -667,7 +673,7 @@ def is_resyncing_dead_nodes(state: ArrayState) -> bool:
     return bool(state.running) and _in_bitmap_resync(state)
 
 
-def _no_such_device(state: ArrayState, device: DeviceId, verb: str) -> str:
+def _no_such_device(state: ArrayState, device: DeviceId, verb: str) -> Refusal:
     return Refusal(
         Code.NOT_FOUND, f"{state.name}: cannot {verb} {device}: No such device in this array"
     )
@@ -718,7 +724,7 @@ def _free_unneeded_slots(state: ArrayState) -> ArrayState:
     return state if needed or not state.reserved_slots else replace(state, reserved_slots=())
 
 
-_HANDLERS: dict[type, Callable[[ArrayState, Any, _ChangeContext], ArrayState | str]] = {
+_HANDLERS: dict[type, Callable[[ArrayState, Any, _ChangeContext], ArrayState | Refusal]] = {
     changes.StartArray: _start,
     changes.StopArray: _stop,
     changes.SetExclusive: _set_exclusive,

@@ -13,7 +13,7 @@ from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.changes import SetBitmap
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.model.reasons import Code, Refusal, conflict
 from mdcluster.core.rules.geometry import bitmap_pages_needed, needs_sync
 from mdcluster.core.rules.hints import wait_for_sync_hint
 from mdcluster.core.rules.statecheck import bitmap_problem
@@ -22,7 +22,7 @@ CHUNK_MAX_SECTORS = 1 << 22
 """The largest bitmap chunk is 2 GiB, because md stores its size in bytes in a 32-bit field."""
 
 
-def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
+def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | Refusal:
     if change.chunk_sectors not in (0, state.bitmap_chunk_sectors):
         state = replace(state, bitmap_chunk_sectors=change.chunk_sectors)
         if problem := _why_chunk_cannot_change(state, change) or _chunk_problem(state):
@@ -35,26 +35,30 @@ def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
     return replace(state, bitmap=BitmapMode.PENDING if change.on else BitmapMode.NONE)
 
 
-def _why_chunk_cannot_change(state: ArrayState, change: SetBitmap) -> str:
+def _why_chunk_cannot_change(state: ArrayState, change: SetBitmap) -> Refusal | None:
     if change.on and not state.writes_bitmap:
-        return ""
+        return None
     cause = f"the bitmap chunk of {state.name} can change only as its bitmap is added"
     cure = mdcadm("--grow", state.name, f"--bitmap-chunk={change.chunk_sectors // 2}K")
     return Refusal(Code.CONFLICT, cause, Hint("to replace the bitmap, run ", cure))
 
 
-def _chunk_problem(state: ArrayState) -> str:
+def _chunk_problem(state: ArrayState) -> Refusal | None:
     least = chunk = state.bitmap_chunk_sectors
     if problem := bitmap_problem(chunk):
-        return problem
+        return conflict(problem)
     while bitmap_pages_needed(replace(state, bitmap_chunk_sectors=least)) > state.slot_pages:
         least *= 2
     if least != chunk:
-        return (
+        return conflict(
             f"a bitmap chunk of {chunk // 2}K does not fit the bitmap slots of {state.name}; "
             f"use at least {least // 2}K"
         )
-    return "the bitmap chunk is too large; use at most 2G" if chunk > CHUNK_MAX_SECTORS else ""
+    return (
+        conflict("the bitmap chunk is too large; use at most 2G")
+        if chunk > CHUNK_MAX_SECTORS
+        else None
+    )
 
 
 def trust_bitmap(state: ArrayState) -> ArrayState:

@@ -7,8 +7,7 @@ from mdcluster.core.model.array import ArrayState, BitmapMode, Member, MemberSta
 from mdcluster.core.model.changes import CreateArray, NewMember
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ARRAYS_MAX, MEMBERS_MAX, DeviceId
-from mdcluster.core.model.reasons import Code, Refusal, prefixed
-from mdcluster.core.rules.copies.erasing import protection
+from mdcluster.core.model.reasons import Code, Refusal, conflict
 from mdcluster.core.rules.geometry import bitmap_pages_needed, has_redundancy, mirror_sets
 from mdcluster.core.rules.hints import destroy_hint
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
@@ -68,36 +67,39 @@ def to_member(new: NewMember, number: int, role: int, state: MemberState) -> Mem
     )
 
 
-def creation_problem(change: CreateArray, others: Iterable[ArrayState], force: bool) -> str:
-    return next(_creation_problems(change, tuple(others), force), "")
+def creation_problem(
+    change: CreateArray, others: Iterable[ArrayState], force: bool
+) -> Refusal | None:
+    first = next(_creation_problems(change, tuple(others), force), None)
+    return first and first.prefixed(f"cannot create {change.name!r}")
 
 
 def _creation_problems(
     change: CreateArray, others: tuple[ArrayState, ...], force: bool
-) -> Iterator[str]:
-    name = f"cannot create {change.name!r}"
-    problem = name_problem(change.name) or name_problem(change.set_name or change.name)
-    if problem := problem or _geometry_problem(change, force):
-        yield prefixed(name, problem)
+) -> Iterator[Refusal]:
+    if invalid := name_problem(change.name) or name_problem(change.set_name or change.name):
+        yield conflict(invalid)
+    if problem := _geometry_problem(change, force):
+        yield problem
     if len(others) >= ARRAYS_MAX:
         yield Refusal(
             Code.LIMIT,
-            f"{name}: the cluster already has {len(others)} arrays; the limit is {ARRAYS_MAX}",
+            f"the cluster already has {len(others)} arrays; the limit is {ARRAYS_MAX}",
         )
     if any(other.uuid == change.array for other in others):
-        yield f"{name}: an array with UUID {change.array} already exists"
+        yield conflict(f"an array with UUID {change.array} already exists")
     if problem := name_conflict(change.name, others):
-        yield prefixed(name, problem)
-    yield from (prefixed(name, problem) for problem in _member_problems(change, others))
+        yield problem
+    yield from _member_problems(change, others)
 
 
-def name_conflict(name: str, others: Iterable[ArrayState]) -> str:
+def name_conflict(name: str, others: Iterable[ArrayState]) -> Refusal | None:
     others = tuple(others)
     if any(other.snapshot and other.snapshot.name == name for other in others):
         return Refusal(Code.CONFLICT, "the name is taken by a snapshot", "choose another")
     owner = next((other for other in others if other.name == name), None)
     if owner is None:
-        return ""
+        return None
     return Refusal(
         Code.CONFLICT,
         Hint("the name is taken by another array of this cluster", _stopped_array_hint(owner)),
@@ -117,25 +119,25 @@ def _stopped_array_hint(state: ArrayState) -> str:
     )
 
 
-def _geometry_problem(change: CreateArray, force: bool) -> str:
+def _geometry_problem(change: CreateArray, force: bool) -> Refusal | None:
     shape = level_problem(change.level, change.layout, change.chunk_sectors, change.raid_disks)
     if problem := shape or bitmap_problem(change.bitmap_chunk_sectors):
-        return problem
+        return conflict(problem)
     if change.raid_disks == 1 and not force:
         return Refusal(
             Code.NEEDS_FORCE, "1 is an unusual number of raid devices; use --force if you mean it"
         )
     if not 0 < change.size_sectors <= SECTORS_MAX:
-        return f"a component size of {change.size_sectors // 2}K is out of range"
+        return conflict(f"a component size of {change.size_sectors // 2}K is out of range")
     if change.chunk_sectors and change.size_sectors % change.chunk_sectors:
-        return (
+        return conflict(
             f"component size {change.size_sectors // 2}K is not a multiple of the chunk size "
             f"{change.chunk_sectors // 2}K"
         )
-    return ""
+    return None
 
 
-def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Iterator[str]:
+def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Iterator[Refusal]:
     if len(change.members) > MEMBERS_MAX:
         yield Refusal(
             Code.LIMIT,
@@ -146,9 +148,9 @@ def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Ite
     roles: set[int] = set()
     for new in change.members:
         if new.device in devices or new.path in paths:
-            yield f"{new.path} is named twice"
+            yield conflict(f"{new.path} is named twice")
         if new.role in roles or not -1 <= new.role < change.raid_disks:
-            yield f"{new.path}: role {new.role} is taken or out of range"
+            yield conflict(f"{new.path}: role {new.role} is taken or out of range")
         devices.add(new.device)
         paths.add(new.path)
         roles |= {new.role} - {-1}
@@ -156,29 +158,28 @@ def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Ite
             yield problem
     for wanted in mirror_sets(change.level, change.layout, change.raid_disks):
         if not roles & wanted:
-            yield (
+            yield conflict(
                 f"roles {sorted(wanted)} hold the same data and are all missing; give a device "
                 "for at least one"
             )
 
 
-def why_not_erase(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> str:
-    """Return why the device must not be erased, or ''."""
-    return protection(device, path, arrays) or ""
-
-
-def device_problem(new: NewMember, size_sectors: int, others: Iterable[ArrayState]) -> str:
+def device_problem(
+    new: NewMember, size_sectors: int, others: Iterable[ArrayState]
+) -> Refusal | None:
     owner = next((other for other in others if other.member(new.device)), None)
     if owner is not None:
-        return Hint(
-            f"{new.path} is already a member of array {owner.name}", _stopped_array_hint(owner)
+        return conflict(
+            Hint(
+                f"{new.path} is already a member of array {owner.name}", _stopped_array_hint(owner)
+            )
         )
     if not 0 <= new.data_offset_sectors <= SECTORS_MAX or new.data_size_sectors > SECTORS_MAX:
-        return f"{new.path}: data offset or size is out of range"
+        return conflict(f"{new.path}: data offset or size is out of range")
     missing = size_sectors - new.data_size_sectors
     if missing > 0:
-        return (
+        return conflict(
             f"{new.path} is too small: {new.data_size_sectors // 2}K for data, "
             f"{size_sectors // 2}K needed, {-(-missing // 2)}K missing"
         )
-    return ""
+    return None

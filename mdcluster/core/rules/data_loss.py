@@ -26,7 +26,7 @@ def sectors_to_salvage(state: ArrayState, member: Member) -> Ranges:
     return unreadable_ranges(state) if member.state is MemberState.RECOVERING else ()
 
 
-def loss_warning(state: ArrayState, change: Change) -> str:
+def loss_warning(state: ArrayState, change: Change) -> str | None:
     if isinstance(change, ForgetArray) and not change.lost:
         return f"array {state.name} no longer exists: this was the last current copy of its data"
     if isinstance(change, ReleaseArray) and (lost := unreadable_ranges(state)):
@@ -36,4 +36,4 @@ def loss_warning(state: ArrayState, change: Change) -> str:
         old, new = size_option(array_size_sectors(state)), size_option(end_sectors)
         undo = mdcadm("--grow", state.name, f"--size={size_option(state.size_sectors)}")
         return f"{state.name} shrank from {old} to {new}; to undo: {undo}"
-    return ""
+    return None

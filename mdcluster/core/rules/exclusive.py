@@ -28,19 +28,21 @@ def not_exclusive_refusal(name: str) -> Refusal:
     return Refusal(Code.CONFLICT, f"{name} is not an exclusive array", hint)
 
 
-def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId], str]) -> str:
-    """Return why the array's exclusive (single-node) or shared mode forbids this start, or ''."""
+def start_refusal(
+    state: ArrayState, change: Change, name_of: Callable[[NodeId], str]
+) -> Refusal | None:
+    """Return why the array's exclusive (single-node) or shared mode forbids this start, or None."""
     if not isinstance(change, StartArray | AddRunningNode):
-        return ""
+        return None
     if not state.exclusive:
         wanted = isinstance(change, StartArray) and change.exclusive
-        return not_exclusive_refusal(state.name) if wanted else ""
+        return not_exclusive_refusal(state.name) if wanted else None
     if isinstance(change, AddRunningNode) or change.node is None:
         hint = Hint("run ", mdcadm("--activate", state.name), " on the node that is to use it")
         return Refusal(Code.CONFLICT, f"{state.name} is exclusive", hint)
     owners = [incarnation.node for incarnation in state.running if incarnation.node != change.node]
     if len(owners) < (OWNERS_MAX if change.migrate else 1):
-        return ""
+        return None
     names = " and ".join(sorted(map(name_of, owners)))
     hint = run_first("--deactivate", state.name, node=name_of(owners[-1]))
     return Refusal(Code.CONFLICT, f"{state.name} is exclusive and active on {names}", hint)

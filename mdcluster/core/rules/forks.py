@@ -96,7 +96,7 @@ def resolves_fork(change: AdoptArray) -> bool:
 
 def keep_other_half(
     state: ArrayState, change: AdoptArray, others: Iterable[ArrayState]
-) -> ArrayState | str:
+) -> ArrayState | Refusal:
     """Resolve a split brain by replacing the array with the half in `change`, or refuse."""
     half, refused = change.state, f"cannot keep the other half of {state.name}"
     if state.active or state.running:

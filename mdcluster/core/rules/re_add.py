@@ -75,7 +75,7 @@ def full_recovery_refusal(state: ArrayState, device: DeviceId, cause: str) -> Re
     return Refusal(Code.CONFLICT, cause, Hint("for a full recovery, run ", cure))
 
 
-def role_for_re_add(state: ArrayState, member: Member, refused: str) -> int | str:
+def role_for_re_add(state: ArrayState, member: Member, refused: str) -> int | Refusal:
     """Return the member's role, which is -1 for a spare, or a refusal."""
     verdict, vacant = returns.re_add_verdict(Copies(state), member), assignable_roles(state)
     if isinstance(verdict, returns.NoReturn):

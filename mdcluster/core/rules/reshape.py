@@ -17,7 +17,7 @@ from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, Member, MemberSt
 from mdcluster.core.model.changes import SetRaidDisks, SetSize
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm, run_first
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, Refusal, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, conflict
 from mdcluster.core.rules.geometry import (
     SLOT_HEADER_BITS,
     growth_resync_start,
@@ -29,13 +29,13 @@ from mdcluster.core.rules.statecheck import SECTORS_MAX, level_problem
 from mdcluster.core.rules.sync.bad_sectors import retry_unreadable
 
 
-def set_raid_disks(state: ArrayState, change: SetRaidDisks, force: bool) -> ArrayState | str:
+def set_raid_disks(state: ArrayState, change: SetRaidDisks, force: bool) -> ArrayState | Refusal:
     wanted = change.raid_disks
     if wanted == state.raid_disks:
         return state
     problem = _raid_disks_problem(state, wanted, force)
     if problem:
-        return prefixed(f"{state.name}: cannot change to {wanted} raid devices", problem)
+        return problem.prefixed(f"{state.name}: cannot change to {wanted} raid devices")
     return replace(compact_roles(state), raid_disks=wanted, removed=state.removed[-wanted:])
 
 
@@ -49,11 +49,11 @@ def _members_with_role(state: ArrayState) -> list[Member]:
     return sorted((m for m in state.members if m.role >= 0), key=lambda m: m.role)
 
 
-def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
+def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> Refusal | None:
     if state.level != 1:
-        return "raid10 cannot be reshaped; create a new array and copy the data"
+        return conflict("raid10 cannot be reshaped; create a new array and copy the data")
     if problem := level_problem(state.level, state.layout, state.chunk_sectors, wanted):
-        return problem
+        return conflict(problem)
     if wanted == 1 and not force:
         return Refusal(
             Code.NEEDS_FORCE, "1 is an unusual number of raid devices; use --force if you mean it"
@@ -64,22 +64,24 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
         return Refusal(Code.BUSY, f"a member is being replaced by {new}", wait_for_sync_hint(state))
     faulty = [m.device for m in state.members if m.state is MemberState.FAULTY]
     if faulty:
-        return Hint(f"{', '.join(faulty)} is faulty; ", run_first(state.name, "--remove", "failed"))
+        return conflict(
+            Hint(f"{', '.join(faulty)} is faulty; ", run_first(state.name, "--remove", "failed"))
+        )
     surplus = len(_members_with_role(state)) - wanted
     if surplus > 0:
         cure = mdcadm(state.name, "--fail", DEVICE, "--remove", DEVICE)
         cause = f"{wanted + surplus} members are in use"
-        return Hint(cause, "; first run ", cure, f" for {surplus} of them")
-    return ""
+        return conflict(Hint(cause, "; first run ", cure, f" for {surplus} of them"))
+    return None
 
 
-def _sync_running_refusal(state: ArrayState) -> str:
+def _sync_running_refusal(state: ArrayState) -> Refusal:
     assert state.sync is not None
     doing = "compared" if state.sync.kind in SCRUB_KINDS else "copied"
     return Refusal(Code.BUSY, f"members are being {doing}", run_first("--wait", state.name))
 
 
-def set_size(state: ArrayState, change: SetSize) -> ArrayState | str:
+def set_size(state: ArrayState, change: SetSize) -> ArrayState | Refusal:
     size = change.size_sectors
     if size == state.size_sectors:
         return state
@@ -87,7 +89,7 @@ def set_size(state: ArrayState, change: SetSize) -> ArrayState | str:
         if (member := state.member(device)) and member.data_size_sectors < room <= SECTORS_MAX:
             state = state.with_member(replace(member, data_size_sectors=room))
     if problem := _size_problem(state, size):
-        return prefixed(f"{state.name}: cannot use {size // 2}K of each member", problem)
+        return problem.prefixed(f"{state.name}: cannot use {size // 2}K of each member")
     changed = replace(state, size_sectors=size, old_size_sectors=state.size_sectors)
     return changed if size < state.size_sectors else _resync_new_space(changed, state)
 
@@ -101,7 +103,7 @@ def _resync_new_space(state: ArrayState, before: ArrayState) -> ArrayState:
     return retry_unreadable(replace(state, resync_sectors=resync, members=members, removed=()))
 
 
-def _size_problem(state: ArrayState, size: int) -> str:
+def _size_problem(state: ArrayState, size: int) -> Refusal | None:
     if state.sync is not None:
         return _sync_running_refusal(state)
     if (due := needs_sync(state)) is not None:
@@ -133,7 +135,7 @@ def _size_problem(state: ArrayState, size: int) -> str:
         needed_kib = chunk_kib << ((size - 1) // max(limit, 1)).bit_length()
         hint = run_first("--grow", state.name, f"--bitmap-chunk={needed_kib}K")
         return Refusal(Code.LIMIT, cause, hint)
-    return ""
+    return None
 
 
 def complete_resize(state: ArrayState) -> ArrayState:

@@ -28,10 +28,10 @@ def complete_fence(state: ArrayState, change: CompleteFence) -> ArrayState:
     return state if left == state.deferred_fences else replace(state, deferred_fences=left)
 
 
-def unfenced_problem(state: ArrayState, device: DeviceId) -> str:
+def unfenced_problem(state: ArrayState, device: DeviceId) -> str | None:
     if any(one == device for _, one in state.deferred_fences):
         return "a lost node may still write to it; see mdcadm --why"
-    return ""
+    return None
 
 
 def mark_site_loss(state: ArrayState, devices: Container[DeviceId]) -> ArrayState:

@@ -42,8 +42,8 @@ def mirrors_at_one_site(state: ArrayState) -> list[Member]:
     return []
 
 
-def site_conflict(state: ArrayState, new: Member) -> str:
-    """Return a refusal if giving `new` its role would leave another site without a copy, or ''."""
+def site_conflict(state: ArrayState, new: Member) -> str | None:
+    """Return how giving `new` its role would leave another site without a copy, or None."""
     for roles in mirror_sets(state.level, state.layout, state.raid_disks) if new.site else ():
         if new.role not in roles:
             continue
@@ -55,20 +55,20 @@ def site_conflict(state: ArrayState, new: Member) -> str:
                 f"{new.device} is at site {new.site}, but role {new.role} is needed for the copy "
                 f"at {' or '.join(sorted(missing))}"
             )
-    return ""
+    return None
 
 
-def placement_problem(change: CreateArray) -> str:
-    """Return a refusal if some data would have all its copies at one site, else ''."""
+def placement_problem(change: CreateArray) -> Refusal | None:
+    """Return a refusal if some data would have all its copies at one site, else None."""
     active = sorted((m for m in change.members if m.role >= 0), key=lambda m: m.role)
     sites = sorted(sites_of(active))
     if len(active) < change.raid_disks or not all(m.site for m in active):
-        return ""
+        return None
     if len(sites) == 1:
         cause = f"all its devices are at site {sites[0]}, and would be lost with it"
         return Refusal(Code.NEEDS_FORCE, cause, "use --force if you mean it")
     if _survives_any_site(change, active):
-        return ""
+        return None
     by_site = ([m for m in active if m.site == site] for site in sites)
     in_turn = [m for m in chain(*zip_longest(*sorted(by_site, key=len, reverse=True))) if m]
     hint = "give each site the same number of devices"

@@ -13,7 +13,7 @@ from mdcluster.core.model.array import ArrayState, BitmapMode, MemberState, Snap
 from mdcluster.core.model.cures import NODE, Hint, run_first
 from mdcluster.core.model.ids import NODES_MAX, ArrayId
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, Refusal, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, conflict
 from mdcluster.core.rules.copies.records import trusted_number
 from mdcluster.core.rules.creation import name_conflict
 from mdcluster.core.rules.geometry import needs_sync, vacant_roles
@@ -30,14 +30,16 @@ _NO_SUCH_SNAPSHOT = Refusal(Code.NOT_FOUND, "the snapshot no longer exists")
 
 def new_snapshot(
     state: ArrayState, change: changes.SplitMember, others: Iterable[ArrayState], force: bool
-) -> Snapshot | str:
+) -> Snapshot | Refusal:
     member, context = state.member(change.device), f"cannot split {state.name}"
     if problem := name_problem(change.name):
-        return prefixed(context, Refusal(Code.INVALID, problem))
-    if problem := _why_not_split(state) or name_conflict(change.name, (state, *others)):
-        return prefixed(context, problem)
+        return Refusal(Code.INVALID, problem).prefixed(context)
+    if refusal := _why_not_split(state) or name_conflict(change.name, (state, *others)):
+        return refusal.prefixed(context)
     if member is None or member.state is not MemberState.IN_SYNC:
-        return f"{context}: {change.device} is not an active member; name one that is in sync"
+        return conflict(
+            f"{context}: {change.device} is not an active member; name one that is in sync"
+        )
     if state.scrub and state.scrub.is_open and state.scrub.trusts(member.number):
         cause = f"{context}: an unfinished repair needs the data of {change.device}"
         return Refusal(Code.BUSY, cause, wait_for_sync_hint(state))
@@ -52,7 +54,7 @@ def new_snapshot(
     return Snapshot(change.snapshot, change.name, member.device, member.role, change.now_s)
 
 
-def _why_not_split(state: ArrayState) -> str:
+def _why_not_split(state: ArrayState) -> Refusal | None:
     if state.level != 1:
         return Refusal(Code.INVALID, "only a member of a raid1 holds a complete copy")
     if state.snapshot is not None:
@@ -69,7 +71,7 @@ def _why_not_split(state: ArrayState) -> str:
         return Refusal(
             Code.CONFLICT, "it has no bitmap", run_first("--grow", state.name, "--bitmap=internal")
         )
-    return ""
+    return None
 
 
 def snapshot_conflict(snapshot: Snapshot) -> Refusal:
@@ -77,7 +79,7 @@ def snapshot_conflict(snapshot: Snapshot) -> Refusal:
     return Refusal(Code.CONFLICT, cause, end_snapshot_hint(snapshot))
 
 
-def snapshot_refusal(state: ArrayState, change: changes.ArrayChange, force: bool) -> str:
+def snapshot_refusal(state: ArrayState, change: changes.ArrayChange, force: bool) -> Refusal | None:
     if (
         isinstance(change, changes.ReAddMember | changes.ForgetSnapshot)
         and change.snapshot is not None
@@ -90,18 +92,18 @@ def snapshot_refusal(state: ArrayState, change: changes.ArrayChange, force: bool
         change, changes.ReleaseArray | changes.SetSize | changes.SetRaidDisks | changes.SetBitmap
     )
     if state.snapshot is not None and (takes or reshapes):
-        return prefixed(state.name, snapshot_conflict(state.snapshot))
-    return ""
+        return snapshot_conflict(state.snapshot).prefixed(state.name)
+    return None
 
 
-def _snapshot_end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
+def _snapshot_end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> Refusal | None:
     snapshot = state.snapshot
     if snapshot is None or snapshot.uuid != uuid:
         return _NO_SUCH_SNAPSHOT
     if snapshot.readers and not force:
         hint = run_first("--stop", snapshot.name, node=NODE)
         return Refusal(Code.BUSY, f"snapshot {snapshot.name} is in use", hint)
-    return ""
+    return None
 
 
 def assignable_roles(state: ArrayState) -> tuple[int, ...]:
@@ -117,7 +119,9 @@ def complete_split(state: ArrayState, change: changes.CompleteSplit) -> ArraySta
     return replace(state, snapshot=replace(snapshot, ready=True, pause_ms=change.pause_ms))
 
 
-def set_snapshot_reader(state: ArrayState, change: changes.SetSnapshotReader) -> ArrayState | str:
+def set_snapshot_reader(
+    state: ArrayState, change: changes.SetSnapshotReader
+) -> ArrayState | Refusal:
     snapshot = state.snapshot
     if snapshot is None or snapshot.uuid != change.snapshot:
         return _NO_SUCH_SNAPSHOT if change.on else state

@@ -38,30 +38,30 @@ _NAME_PUNCTUATION = frozenset("._-+:")
 _T = TypeVar("_T")
 
 
-def name_problem(name: str) -> str:
-    """Return why the name is invalid, or ''. An array's name is also used as a file name."""
+def name_problem(name: str) -> str | None:
+    """Return why the name is invalid, or None. An array's name is also used as a file name."""
     if not name or len(name) > NAME_MAX:
         return f"an array name must have 1 to {NAME_MAX} characters, not {len(name)}"
     if not all(c.isascii() and (c.isalnum() or c in _NAME_PUNCTUATION) for c in name):
         return "an array name may contain only letters, digits and . _ - + :"
     if name[0] in ".-":
         return "an array name must not begin with '.' or '-'"
-    return ""
+    return None
 
 
-def level_problem(level: int, layout: int, chunk_sectors: int, raid_disks: int) -> str:
+def level_problem(level: int, layout: int, chunk_sectors: int, raid_disks: int) -> str | None:
     if level not in (1, 10):
         return f"level {level} is not supported: use raid1 or raid10"
     least = 1 if level == 1 else 2
     if not least <= raid_disks <= MEMBERS_MAX:
         return f"level {level} takes {least} to {MEMBERS_MAX} raid devices, not {raid_disks}"
     if level == 1:
-        return "raid1 has neither layout nor chunk size" if layout or chunk_sectors else ""
+        return "raid1 has neither layout nor chunk size" if layout or chunk_sectors else None
     if layout - NEAR_LAYOUT_BASE not in range(2, raid_disks + 1):
         return _layout_problem(layout, raid_disks)
     if not _is_power_of_two(chunk_sectors, CHUNK_MIN_SECTORS):
         return f"chunk size {chunk_sectors // 2}K: raid10 takes a power of two of 4K or more"
-    return ""
+    return None
 
 
 def _layout_problem(layout: int, raid_disks: int) -> str:
@@ -77,9 +77,9 @@ def _is_power_of_two(value: int, least: int) -> bool:
     return value >= least and value & (value - 1) == 0
 
 
-def bitmap_problem(bitmap_chunk_sectors: int) -> str:
+def bitmap_problem(bitmap_chunk_sectors: int) -> str | None:
     if _is_power_of_two(bitmap_chunk_sectors, CHUNK_MIN_SECTORS):
-        return ""
+        return None
     return f"bitmap chunk of {bitmap_chunk_sectors} sectors: must be a power of two of 4K or more"
 
 

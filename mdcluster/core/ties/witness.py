@@ -398,11 +398,11 @@ class WitnessVoter:
         return self._env.now_ms - link.access_began_ms > self._env.timing.lease_usable_ms // 2
 
     @property
-    def problem(self) -> str:
-        """Why this node cannot count on the witness; '' if it can."""
+    def problem(self) -> str | None:
+        """Why this node cannot count on the witness; None if it can."""
         link = self._link
         if link is None:
-            return ""
+            return None
         if not link.error and (
             link.slow or (link.access_in_flight and self._is_access_overdue(link))
         ):

@@ -14,6 +14,7 @@ from mdcluster.core.messages import WitnessReport
 from mdcluster.core.model.changes import SetWitness
 from mdcluster.core.model.cluster import ClusterState, Witness
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.cluster.capacity import witness_limit_refusal
@@ -124,10 +125,10 @@ class WitnessSetup:
             commits.propose_internal(SetWitness(step))
 
     @property
-    def _why_too_many_arrays(self) -> str:
+    def _why_too_many_arrays(self) -> Refusal | None:
         stable_state = self._stable_state
         return (
-            ""
+            None
             if stable_state.cluster.witness
             else witness_limit_refusal(stable_state.cluster, len(stable_state.entries) - 1)
         )
@@ -142,8 +143,8 @@ class WitnessSetup:
         return is_quorum(cluster, live, self._env.names)
 
     @property
-    def warning(self) -> str:
-        """Why the witness differs from the settings or cannot serve every node; otherwise ''."""
+    def warning(self) -> str | None:
+        """Why the witness differs from the settings or cannot serve every node; otherwise None."""
         own = self._own_report()
         cluster = self._stable_state.cluster
         if self.configured is not None and self.configured.problem:
@@ -154,11 +155,11 @@ class WitnessSetup:
             return str(self._why_too_many_arrays)
         if not self._election.is_writer:
             blind = cluster.witness and self._election.writer and own.verified is None
-            return "the writer's heartbeats are not visible on it" if blind else ""
+            return "the writer's heartbeats are not visible on it" if blind else None
         if names := self._nodes_wanting_other_witness(own):
             return f"[quorum] leads to another witness, or to none, on {', '.join(names)}"
         if cluster.witness and (names := self._nodes_without_verification(own, cluster.witness)):
             return f"the writer's heartbeats are not visible on it from {', '.join(names)}"
         if next_step(cluster, own.wanted) != cluster.witness:
             return "the change of the witness waits until enough nodes are up"
-        return ""
+        return None

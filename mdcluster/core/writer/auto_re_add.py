@@ -24,7 +24,8 @@ from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import FailMember, ReAddMember, ReplaceMember
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.copies import returns
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.sync.bad_sectors import awaits_bad_sector_re_add
@@ -95,7 +96,7 @@ class ReAdder:
         if (choice := returns.next_spare(copies, reached - returned)) is None:
             return None
         change = ReplaceMember(state.uuid, holders[-1].device, choice[0].device)
-        must_wait = isinstance(apply_change(state, change, others=()), Refused)  # as in a pause
+        must_wait = isinstance(apply_change(state, change, others=()), Refusal)  # as in a pause
         return None if must_wait else change
 
     def _retry_soon(self, device: DeviceId) -> None:

@@ -56,22 +56,22 @@ class FormerWriters:
         incarnations = self._reported_writing.intersection(self.possibly_writing)
         return {x for x in incarnations if not self._detector.is_silent(x)}
 
-    def wait_reason(self, change: changes.Change) -> str:
+    def wait_reason(self, change: changes.Change) -> str | None:
         if isinstance(change, changes.ReleaseArray | changes.EraseDevice):
             return self.fence_silent_writers(self.possibly_writing)
         if isinstance(change, changes.CreateArray | changes.AdoptArray | changes.AddMember):
             return self.fence_silent_writers(
                 [x for x in self.possibly_writing if x not in self.answering]
             )
-        return ""
+        return None
 
-    def fence_silent_writers(self, incarnations: list[Incarnation]) -> str:
-        """Fence those former writers that are silent. Return the reason to wait, or '' if none."""
+    def fence_silent_writers(self, incarnations: list[Incarnation]) -> str | None:
+        """Fence those former writers that are silent. Return the reason to wait, or None."""
         for incarnation in incarnations:
             if self._detector.died_after_leaving(incarnation):
                 self._detector.evict(incarnation)
         if not incarnations:
-            return ""
+            return None
         names = " and ".join(sorted({self._env.name_of(x.node) for x in incarnations}))
         return Hint(
             f"the former writer {names} may still write to the disks; waiting until it answers or "

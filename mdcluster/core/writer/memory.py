@@ -2,6 +2,7 @@
 
 from mdcluster.core.env import Env
 from mdcluster.core.model.ids import ArrayId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.writer.auto_re_add import ReAdder
 from mdcluster.core.writer.sync.repair_schedule import RepairScheduler
 from mdcluster.core.writer.sync.unowned_schedule import InactiveArraySyncs
@@ -13,7 +14,7 @@ class WriterMemory:
         self.repairs = RepairScheduler(env)
         self.unowned_syncs = InactiveArraySyncs(env)
         self.proposal_serial = 0  # counter for the IDs of the writer's own proposals
-        self.refusals: dict[str, str] = {}  # proposal ID -> reason, oldest first
+        self.refusals: dict[str, Refusal] = {}  # by proposal ID, oldest first
         self.last_refreshed_array = ""  # the array whose superblocks were refreshed last
         self.next_compact_roles_ms = 0  # when to retry `CompactRoles`, which nodes may refuse
         self.next_site_check_ms = 0

@@ -108,7 +108,7 @@ def preemption_targets(node: ReservationContext, incarnation: Incarnation) -> Pr
     return PreemptionTargets(
         tuple(sorted(required - deferred)),
         tuple(sorted(others - required)),
-        obstacle,
+        obstacle or "",
         sources,
         tuple(sorted(deferred)),
         tuple(one - deferred for one in arrays),
@@ -142,8 +142,8 @@ def _stored_states(node: ReservationContext) -> list[ArrayState]:
     return [state for state in states if isinstance(state, ArrayState)]
 
 
-def _why_not_reserve(node: ReservationContext, exempt: frozenset[Incarnation]) -> str:
-    """Return why reserving members now could lock out a healthy node that has no key, or ''."""
+def _why_not_reserve(node: ReservationContext, exempt: frozenset[Incarnation]) -> str | None:
+    """Return why reserving members now could lock out a healthy node that has no key, or None."""
     if not (node.term and node.election.has_lease):
         return "this node is not the writer"
     detector = node.term.detector
@@ -161,4 +161,4 @@ def _why_not_reserve(node: ReservationContext, exempt: frozenset[Incarnation]) -
             return (
                 f"{node.env.name_of(incarnation.node)} has not confirmed that it uses reservations"
             )
-    return ""
+    return None

@@ -27,7 +27,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.model.reasons import ReplyState
+from mdcluster.core.model.reasons import Waiting, conflict
 from mdcluster.core.model.waits import Wait
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, without_released
@@ -382,7 +382,7 @@ class WriterTerm:
             return  # the proposal is from another term, whose writer may have refused it
         proposal = Proposal(msg.proposal, change, msg.force, sender.node)
         if self.is_failure_from_fenced_node(sender, msg):
-            self.commits.answer(proposal, ReplyState.REFUSED, "this node no longer runs the array")
+            self.commits.answer(proposal, conflict("this node no longer runs the array"))
             return
         if isinstance(change, changes.ArrayChange) and Policy.REFUSED_DURING_SYNC in policy_of(
             change
@@ -412,15 +412,15 @@ class WriterTerm:
         if self._election.ready and msg.changes:
             self.dry_runner.on_dry_run(sender, msg)
 
-    def stop_unowned_sync(self, proposal: Proposal) -> str:
-        """Stop a sync-only array if the change needs it stopped. Return why to wait, or ''."""
+    def stop_unowned_sync(self, proposal: Proposal) -> str | None:
+        """Stop a sync-only array if the change needs it stopped. Return why to wait, or None."""
         commits = self.commits
         pipeline = commits.pipelines.get(getattr(proposal.change, "array", ""))
         state = pipeline.committed.state if pipeline and pipeline.committed else None
         if not (pipeline and isinstance(state, ArrayState) and state.exclusive):
-            return ""
+            return None
         if not needs_stopped_array(proposal.change):
-            return ""
+            return None
         self._memory.unowned_syncs.stop_for_command(state.uuid)
         if state.sync_only:
             name = self._env.name_of(state.running[0].node)
@@ -429,7 +429,7 @@ class WriterTerm:
             pipeline
         ):
             return f"{state.name}: waiting for the array to stop"
-        return ""
+        return None
 
     def start_round(self, pipeline: Pipeline, proposal: Proposal) -> bool:
         """Start the proposal's round, if it needs one. `Commits` is told when the round ends."""
@@ -455,7 +455,7 @@ class WriterTerm:
             if syncs.is_idle(array):
                 self._on_quiesced(pipeline, proposal)
             elif pipeline.proposal is proposal:
-                self.commits.round_failed(pipeline, ReplyState.WAITING, "a sync is being paused")
+                self.commits.round_failed(pipeline, Waiting("a sync is being paused"))
 
         return syncs.quiesce(array, quiesced, idle=True) or self.planner.start(pipeline, proposal)
 
@@ -464,7 +464,7 @@ class WriterTerm:
         if pipeline.proposal is not proposal:
             return
         if not self.syncs.is_quiesced(ArrayId(pipeline.key)):
-            self.commits.round_failed(pipeline, ReplyState.WAITING, "a sync is being paused")
+            self.commits.round_failed(pipeline, Waiting("a sync is being paused"))
         elif not self.planner.start(pipeline, proposal):
             self.commits.round_done(pipeline, ())
 

@@ -13,6 +13,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.events import SuperblocksWritten
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies import verdicts
 from mdcluster.core.writer.commit.pipeline import Pipeline
 from mdcluster.core.writer.commit.rounds import Round, Rounds
@@ -57,7 +58,7 @@ class WritePathFinder:
         if not others or self._failed_searches.pop(array, None) == version:
             return False
 
-        def probed(round_: Round, _why: str) -> None:
+        def probed(round_: Round, _why: Refusal | None) -> None:
             self._arrays_being_probed.discard(array)
             able = sorted(x for x, reply in round_.replies.items() if not reply.problem)
             if able and me not in able:

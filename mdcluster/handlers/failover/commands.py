@@ -13,7 +13,7 @@ from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Ve
 from mdcluster.core.events import ChangeRequested
 from mdcluster.core.model.failover import Mode, Phase, Stage
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
-from mdcluster.core.model.reasons import Code, Refusal, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -74,8 +74,8 @@ class FailoverCommands:
         goals, relay = self._goals(verb, args), ReplySink(NO_ID, relay_progress, sink.caller)
         for start in checked.activations:
             event = ChangeRequested(f"{start.array}/{uuid4()}", start, False)
-            if (reply := await self._node.submit(event, relay)).state == ReplyState.REFUSED:
-                raise RequestError(reply.text)
+            if refusal := (await self._node.submit(event, relay)).refusal:
+                raise RequestError(refusal)
         await self._proposals.propose(verb, args, relay, checked.changes)
         warnings += self._proposals.warnings_of(args.proposal)
         await self._committed_view(args.proposal)

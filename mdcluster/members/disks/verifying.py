@@ -321,7 +321,7 @@ def _overwritten_hint(seen: DeviceScan, arrays: Sequence[ArrayState]) -> str:
 
 
 def _text_with_cures(refusal: Refusal) -> str:
-    return Hint(refusal.given_cause, "; ", refusal.hint) if refusal.hint else refusal.given_cause
+    return Hint(refusal.cause, "; ", refusal.hint) if refusal.hint else refusal.cause
 
 
 def _raise_if_in_use(path: str) -> None:

@@ -6,7 +6,7 @@ from functools import partial
 from mdcluster.core import effects, events
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId
-from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies import verdicts
 from mdcluster.md.driver import Driver
 from mdcluster.members.disks.member_disks import MemberDisks
@@ -40,7 +40,7 @@ class DiskEffects:
                 ("nonces", e.op),
                 self._write_nonces,
                 e,
-                lambda why: events.NoncesWritten(e.op, why, ()),
+                lambda why: events.NoncesWritten(e.op, Refusal(Code.PREPARE_FAILED, why), ()),
             ),
             effects.DropNonces: lambda e: self._run.put(
                 ("nonces", e.op), partial(self._drop_nonces, e)
@@ -106,7 +106,7 @@ class DiskEffects:
             found = [claim for claim in effect.claims if claim.device in dict(result.found)]
             if why := await self._reservations.register(found, running=self._run.is_running(array)):
                 return events.Prepared(effect.op, str(why), (), ())
-        return events.Prepared(effect.op, result.problem or "", result.found, result.missing)
+        return events.Prepared(effect.op, str(result.problem or ""), result.found, result.missing)
 
     async def _why_in_use(self, array: ArrayId) -> Refusal | None:
         return await self._driver.why_in_use(array) if self._run.is_running(array) else None
@@ -159,7 +159,7 @@ class DiskEffects:
         )
         if isinstance(nonces, Refusal):
             return events.NoncesWritten(effect.op, nonces, ())
-        return events.NoncesWritten(effect.op, "", nonces)
+        return events.NoncesWritten(effect.op, None, nonces)
 
     async def _drop_nonces(self, effect: effects.DropNonces) -> None:
         """Remove the nonces. A failure is only logged, since a leftover nonce is harmless."""

@@ -19,11 +19,11 @@ _STOPS: Final = frozenset({"--stop", "--deactivate"})
 _ENDINGS: Final = frozenset({"--forget", "--release", "--shared"})
 
 
-def adapt_refusal(text: str, view: NodeView) -> str:
-    if not (isinstance(text, Refusal) and text.cures and view.cluster.failovers):
-        return text
-    cause, hint = (_adapt_text(one, text.cures, view) for one in (text.given_cause, text.hint))
-    return Refusal(text.code, cause, hint, tuple(_adapt(cure, view) for cure in text.cures))
+def adapt_refusal(refusal: Refusal, view: NodeView) -> Refusal:
+    if not (view.cluster.failovers and (cures := refusal.cures)):
+        return refusal
+    cause, hint = (_adapt_text(one, cures, view) for one in (refusal.cause, refusal.hint))
+    return Refusal(refusal.code, cause, hint, tuple(_adapt(cure, view) for cure in cures))
 
 
 def adapt_wait(wait: WaitInfo, view: NodeView) -> WaitInfo:

@@ -9,6 +9,7 @@ from typing import Any
 
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ControlServer, ReplySink, RequestHandler
+from mdcluster.core.model.reasons import Code, Refusal
 from tests.unit.limits import LIMIT_S
 
 READY_MAX_S = LIMIT_S
@@ -67,7 +68,7 @@ def canned_handler(given: dict[str, Any]) -> RequestHandler:
     async def handle(request: Request, sink: ReplySink) -> None:
         data = given.get(request.verb)
         if isinstance(data, list):
-            sink.refused(data[0])
+            sink.refused(data[0] if isinstance(data[0], Refusal) else Refusal(Code.FAILED, data[0]))
         elif callable(data):
             await _call(data, request, sink)
         else:

@@ -367,7 +367,10 @@ async def test_a_line_without_end_is_refused(path: Path) -> None:
         peer = await RawClient.connect(path)
         peer.writer.write(b"x" * (LINE_MAX_BYTES + 10))
         assert await peer.receive() == Reply(
-            NO_ID, ReplyState.REFUSED, f"a line of more than {LINE_MAX_BYTES} bytes"
+            NO_ID,
+            ReplyState.REFUSED,
+            f"a line of more than {LINE_MAX_BYTES} bytes",
+            code="bad_request",
         )
         with contextlib.suppress(ConnectionError):
             assert await peer.receive() is None

@@ -4,10 +4,10 @@ import ast
 import re
 from pathlib import Path
 
-from mdcluster.control.protocol import Reply, ReplyState, decode_daemon_line, encode
+from mdcluster.control.protocol import Reply, decode_daemon_line, encode
 from mdcluster.core.model import cures
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
-from mdcluster.core.model.reasons import Code, Refusal, prefixed
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.tools.cli import grammar
 
 ROOT = Path(__file__).parents[3]
@@ -20,9 +20,9 @@ def test_the_text_is_made_from_the_commands():
         "you run mdcadm --stop 'it'\"'\"'s', then mdcadm --forget r on b, or run mdcadm --wait r "
         "first"
     )
-    reason = prefixed("r", Refusal(Code.BUSY, "busy", hint))
-    received = decode_daemon_line(encode(Reply(1, ReplyState.REFUSED, reason))).text
-    assert (received, received.cures) == (reason, (cure, mdcadm("--wait", "r")))
+    reason = Refusal(Code.BUSY, "busy", hint).prefixed("r")
+    received = decode_daemon_line(encode(Reply.refusing(1, reason))).refusal
+    assert (str(received), received.cures) == (str(reason), (cure, mdcadm("--wait", "r")))
 
 
 def _sample_argument(node):

@@ -1,12 +1,11 @@
-"""No new verdict is a subclass of `str`. A prefix would drop the class, unnoticed by mypy."""
+"""No verdict is a text. A prefix would drop a subclass of `str`, unnoticed by mypy."""
 
 import ast
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 TEXT_CLASSES = {
-    "Refusal",  # a released refusal, whose code travels beside its text
-    "Hint",  # a released message with its commands
+    "Hint",  # a message with its commands
     "CommandLine",  # a line that is printed without wrapping
 }
 
@@ -20,7 +19,7 @@ def text_classes(source):
 
 
 def test_a_subclass_of_a_text_is_found_but_an_enum_is_not():
-    source = "class A(str): ...\nclass B(reasons.Refusal): ...\nclass C(str, Enum): ..."
+    source = "class A(str): ...\nclass B(cures.Hint): ...\nclass C(str, Enum): ..."
     assert [*text_classes(source)] == ["A", "B"]
 
 

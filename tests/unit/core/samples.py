@@ -3,7 +3,8 @@
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.changes import ArrayChange, BeginSync, CreateArray, NewMember
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.rules.arrays import apply_change
 
 MIB_SECTORS = 2048
 """The number of sectors in 1 MiB."""
@@ -41,7 +42,7 @@ def apply_changes(
     """Apply `changes` to `state` and return the result. Fail the test if a change is refused."""
     for one in changes:
         result = apply_change(state, one, others=(), prepared=runners, now_s=2)
-        assert not isinstance(result, Refused), result.why
+        assert not isinstance(result, Refusal), str(result)
         state = result
     assert state is not None
     return state
@@ -50,8 +51,8 @@ def apply_changes(
 def refusal(state: ArrayState | None, one: ArrayChange, *, force: bool = False) -> str:
     """Assert that the change is refused, and return the text of the refusal."""
     result = apply_change(state, one, others=(), force=force)
-    assert isinstance(result, Refused), result
-    return result.why
+    assert isinstance(result, Refusal), result
+    return str(result)
 
 
 def running_array(

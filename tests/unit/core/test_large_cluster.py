@@ -86,9 +86,9 @@ def test_array_65_needs_no_stored_level():
 def test_a_witness_and_array_65_exclude_each_other_below_level_7():
     world = elected(64, level=6)
     world.node.term.commits.propose_internal(SetWitness(WITNESS))  # proposed, but not yet committed
-    assert "with a witness can have at most 64 arrays" in world.refusal(CREATE)
+    assert "with a witness can have at most 64 arrays" in str(world.refusal(CREATE))
     world = elected(65, level=6)
-    assert "at most 64 arrays" in world.refusal(SetWitness(WITNESS))
+    assert "at most 64 arrays" in str(world.refusal(SetWitness(WITNESS)))
     world.step(WitnessConfigured(WITNESS, ""))
     assert "at most 64 arrays" in world.node.view().witness_warning
 
@@ -102,11 +102,11 @@ def test_a_witness_allows_more_arrays_from_level_7():
 
 def test_voters_and_arrays_limit_each_other(monkeypatch):
     assert not capacity.voter_limit_refusal(4, ARRAYS_MAX)
-    assert "at most 409 arrays" in capacity.voter_limit_refusal(5, 410)
+    assert "at most 409 arrays" in str(capacity.voter_limit_refusal(5, 410))
     monkeypatch.setattr(capacity, "ARRAYS_TIMES_VOTERS_MAX", 3 * 70)
     world = elected(70)
-    assert "3 voters can have at most 70 arrays" in world.refusal(CREATE)
-    assert "4 voters" in world.refusal(AddVoter("d", 100))
+    assert "3 voters can have at most 70 arrays" in str(world.refusal(CREATE))
+    assert "4 voters" in str(world.refusal(AddVoter("d", 100)))
     assert not world.refusal(AddVoter("b", 200)), "a new priority is no growth"
     world.step(
         ClusteripsChanged((*world.node.config.node_specs, NodeSpec("d", False, 100)), "lines")
@@ -118,7 +118,7 @@ def test_voters_and_arrays_limit_each_other(monkeypatch):
 def test_members_are_limited_over_all_arrays(monkeypatch):
     monkeypatch.setattr(capacity, "CLUSTER_MEMBERS_MAX", 11)
     assert not elected(9).refusal(CREATE)
-    assert "at most 11 members together" in elected(10).refusal(CREATE)
+    assert "at most 11 members together" in str(elected(10).refusal(CREATE))
 
 
 def test_every_array_of_a_full_cluster_can_keep_its_tombstone():

@@ -29,6 +29,7 @@ from mdcluster.core.effects import ClientReply
 from mdcluster.core.events import ChangeRequested, DryRunRequested, FenceAcked
 from mdcluster.core.model.changes import AddMember, FailMember, RemoveMember, SetRaidDisks
 from mdcluster.core.model.ids import CommitVersion, DeviceId, NodeId
+from mdcluster.core.model.reasons import conflict
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -66,7 +67,9 @@ class FakeRuntime:
             self.proposals.append(asked)
             state = self._answers.pop(0)
         why = f"{disks.device(0)} of {kit.ARRAY}: why"
-        answer = ClientReply(asked.proposal, state, why if state == "refused" else "")
+        answer = ClientReply(asked.proposal, state, "")
+        if state == "refused":
+            answer = ClientReply.refusing(asked.proposal, conflict(why))
         if state == "later":
             self.delayed_answers.append(lambda: hear(ClientReply(asked.proposal, "done", "")))
             self.answer_delayed.set()

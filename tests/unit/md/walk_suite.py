@@ -30,7 +30,8 @@ from mdcluster.core.model.changes import (
     StopArray,
 )
 from mdcluster.core.model.ids import DeviceId, Incarnation, NodeId
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.geometry import has_redundancy, needs_sync
 from mdcluster.md.plan import Step, no_hook, plan, run_steps
 from mdcluster.md.raid import geometry_of
@@ -119,7 +120,7 @@ class Walk:
 
     async def _commit(self, change: ArrayChange) -> bool:
         state = apply_change(self._state, change, others=(), prepared=(ME,))
-        if isinstance(state, Refused) or state is self._state:
+        if isinstance(state, Refusal) or state is self._state:
             return False
         self.history.append(str(change))
         await self._apply(state)

@@ -23,7 +23,7 @@ from mdcluster.core.model.ids import (
     NodeId,
 )
 from mdcluster.core.model.reasons import Refusal
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.timing import Timing
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import identity_of
@@ -105,7 +105,7 @@ def state_after(
 ) -> ArrayState:
     for change in changes:
         made = apply_change(state, change, others=(), prepared=runners, now_s=NOW_S + 1)
-        assert not isinstance(made, Refused), made.why
+        assert not isinstance(made, Refusal), str(made)
         state = made
     assert state is not None
     return state

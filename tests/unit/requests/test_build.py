@@ -38,8 +38,9 @@ from mdcluster.core.model.changes import (
     TransferWriter,
 )
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, NodeId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.errors import RequestError
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.slots import area_layout
@@ -92,7 +93,7 @@ def test_a_mirror_is_planned_and_the_core_takes_it() -> None:
     assert len({m.device for m in change.members}) == 3
     assert change.chunk_sectors == 0 and change.layout == 0
     state = apply_change(None, change, others=())
-    assert not isinstance(state, Refused)
+    assert not isinstance(state, Refusal)
     assert area_layout(state).end_bytes <= change.members[0].data_offset_sectors * SECTOR
     assert area_layout(state).slot_count == 64
 
@@ -194,7 +195,7 @@ def test_a_bitmap_chunk_that_is_too_small_for_the_size() -> None:
     )
     change = create(args(), huge)
     state = apply_change(None, change, others=())
-    assert not isinstance(state, Refused) and area_layout(state).slot_count == 64
+    assert not isinstance(state, Refusal) and area_layout(state).slot_count == 64
 
 
 def test_a_name_that_is_taken() -> None:
@@ -529,7 +530,7 @@ def test_random_create_arguments_are_refused_or_give_a_valid_array(
         return
     assert isinstance(request.change, CreateArray)
     state = apply_change(None, request.change, others=(), force=True)
-    if not isinstance(state, Refused):
+    if not isinstance(state, Refusal):
         area = area_layout(state)
         assert area.end_bytes <= min(m.data_offset_sectors for m in state.members) * SECTOR
         for member in state.members:

@@ -405,7 +405,7 @@ def test_advice_names_only_the_candidates():
     assert views.named_waits(seen)[0].ends.startswith("n0 or n1 can take it")
     cluster = replace(seen.cluster, drained=("n2",))
     refusal = change_failover(cluster, MoveFailover(DATA.uuid, "n2"), {DATA.uuid: DATA})
-    assert refusal == "data may run only on n0, n1"
+    assert str(refusal) == "data may run only on n0, n1"
 
 
 def test_guests_take_the_open_volume_group_and_outlast_other_changes():

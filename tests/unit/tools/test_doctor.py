@@ -54,8 +54,18 @@ ADVISED = NodeCheckup(Checkup("b", 0, "0.5", advice=(*warnings(Topic.HOST, "slow
         (node("b"), examined("b", paths=1), 1, "warning: paths: b: r: other nodes have more"),
         (node("b"), examined("b", offset_ms=-9000), 1, "warning: clocks: the clock of a is 9 s"),
         (node("b", "0.6"), examined("b"), 1, "warning: versions: mdcluster differs: 0.5 on a and"),
-        (node("b", "0.4", 4), RefusedError(Verb.CHECKUP, "no"), 2, "error: versions: b: not exa"),
-        (node("b"), RefusedError(Verb.CHECKUP, "late"), 2, "error: health: b: not examined: late"),
+        (
+            node("b", "0.4", 4),
+            RefusedError(Verb.CHECKUP, Refusal(Code.FAILED, "no")),
+            2,
+            "error: versions: b: not exa",
+        ),
+        (
+            node("b"),
+            RefusedError(Verb.CHECKUP, Refusal(Code.FAILED, "late")),
+            2,
+            "error: health: b: not examined: late",
+        ),
     ],
 )
 def test_nodes_are_compared(b, result, code, line):

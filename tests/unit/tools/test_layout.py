@@ -8,7 +8,7 @@ import pytest
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.status import WhyData
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
-from mdcluster.core.model.reasons import Code, Refusal, prefixed
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.writer.waits import fencing_hint
 from mdcluster.handlers.health_monitor import with_paths_in_advice
 from mdcluster.requests.names import replace_uuids_with_paths
@@ -99,5 +99,5 @@ def test_the_command_of_a_wait_has_the_path_if_this_node_finds_the_disk(paths, w
 
 def test_prose_that_spells_a_command_stays_prose():
     wait = mdcadm("--wait", "r")
-    text = prefixed("r", Refusal(Code.BUSY, Hint(f"{wait} timed out; repeat ", wait)))
+    text = Refusal(Code.BUSY, Hint(f"{wait} timed out; repeat ", wait)).prefixed("r").text
     assert lines_of(text, 0) == [f"x: r: {wait} timed out; repeat:", f"      {wait}"]

@@ -27,6 +27,7 @@ from mdcluster.control.json_records import to_json
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import WhyData
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.tools import mdcadm
 from mdcluster.tools.cli import grammar
@@ -79,7 +80,7 @@ async def handle_manage(request: Request, sink: ReplySink) -> None:
     steps = request.args["steps"]
     for count, step in enumerate(steps):
         if step["device"].endswith("/used"):
-            sink.refused("it is still in use, cannot remove.")
+            sink.refused(Refusal(Code.FAILED, "it is still in use, cannot remove."))
             return
         sink.waiting("", {"done": steps[: count + 1]})
     sink.done("", {"done": steps})
@@ -261,7 +262,7 @@ def test_stop_scan_continues_after_a_busy_array(run: Run, path: Path) -> None:
 
     async def stop(request: Request, sink: ReplySink) -> None:
         if request.args["array"] == "data":
-            sink.refused("it is in use")
+            sink.refused(Refusal(Code.FAILED, "it is in use"))
         else:
             sink.done("")
 
@@ -391,7 +392,7 @@ def test_a_json_refusal_names_its_subject(
     run: Run, path: Path, line: str, subject: dict[str, str]
 ) -> None:
     async def no(request: Request, sink: ReplySink) -> None:
-        sink.refused("no")
+        sink.refused(Refusal(Code.FAILED, "no"))
 
     verbs = ("transfer", "adopt", "release", "erase", "reload")
     with FakeDaemon(path, canned_handler(DEFAULT_REPLIES | dict.fromkeys(verbs, no))):
@@ -460,7 +461,9 @@ async def refuse_unless_run(request: Request, sink: ReplySink) -> None:
     if request.args["run"]:
         sink.done("")
     else:
-        sink.refused(f"/dev/sdb appears to contain swap space; {OVERWRITE_HINT}")
+        sink.refused(
+            Refusal(Code.FAILED, f"/dev/sdb appears to contain swap space; {OVERWRITE_HINT}")
+        )
 
 
 @pytest.mark.parametrize(
@@ -705,7 +708,7 @@ def test_a_drill_of_the_writer_waits_for_the_witness_to_follow_the_transfer(run:
 
     async def drill(request: Request, sink: ReplySink) -> None:
         if alive and not request.dry_run:
-            sink.refused("there would be no quorum without b")
+            sink.refused(Refusal(Code.FAILED, "there would be no quorum without b"))
         else:
             sink.done("b was fenced after 1 s")
 

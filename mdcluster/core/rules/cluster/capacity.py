@@ -18,15 +18,15 @@ CLUSTER_MEMBERS_MAX = ARRAYS_PER_MESSAGE_MAX * MEMBERS_MAX
 """Limit on the members of all arrays together, so that one reply to mdcadm can list them all."""
 
 
-def array_limit_refusal(cluster: ClusterState, arrays: int) -> str:
+def array_limit_refusal(cluster: ClusterState, arrays: int) -> Refusal | None:
     if cluster.witness is not None and (why := witness_limit_refusal(cluster, arrays)):
         return why
     return voter_limit_refusal(len(cluster.voters), arrays)
 
 
-def witness_limit_refusal(cluster: ClusterState, arrays: int) -> str:
+def witness_limit_refusal(cluster: ClusterState, arrays: int) -> Refusal | None:
     if arrays <= ARRAYS_PER_MESSAGE_MAX or cluster.supports(Feature.WITNESS_LOG):
-        return ""
+        return None
     cause = (
         f"a cluster with a witness can have at most {ARRAYS_PER_MESSAGE_MAX} arrays below feature "
         f"level {Feature.WITNESS_LOG.level}"
@@ -34,17 +34,17 @@ def witness_limit_refusal(cluster: ClusterState, arrays: int) -> str:
     return Refusal(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
 
 
-def voter_limit_refusal(voters: int, arrays: int) -> str:
+def voter_limit_refusal(voters: int, arrays: int) -> Refusal | None:
     if arrays <= ARRAYS_PER_MESSAGE_MAX or voters * arrays <= ARRAYS_TIMES_VOTERS_MAX:
-        return ""
+        return None
     cause = (
         f"a cluster of {voters} voters can have at most {ARRAYS_TIMES_VOTERS_MAX // voters} arrays"
     )
     return Refusal(Code.LIMIT, cause, "remove a voter or release arrays first")
 
 
-def member_limit_refusal(arrays: Sequence[ArrayState]) -> str:
+def member_limit_refusal(arrays: Sequence[ArrayState]) -> Refusal | None:
     if sum(len(state.members) for state in arrays) <= CLUSTER_MEMBERS_MAX:
-        return ""
+        return None
     cause = f"the arrays of a cluster can have at most {CLUSTER_MEMBERS_MAX} members together"
     return Refusal(Code.LIMIT, cause, "remove faulty members or spares first")

@@ -19,8 +19,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.model.reasons import Code, Refusal
-from mdcluster.core.rules.arrays import Refused
+from mdcluster.core.model.reasons import Code, Refusal, conflict
 from mdcluster.core.rules.cluster.witness_votes import is_single_step
 from mdcluster.core.rules.failover import remembered
 
@@ -37,7 +36,7 @@ def bootstrap_entry(proposal: ClusterState, names: dict[NodeId, str], seed: str)
     return Entry(CLUSTER_KEY, ZERO_VERSION, ClusterState(uuid, proposal.name, voters))
 
 
-def change_voters(state: ClusterState, change: changes.VoterChange) -> ClusterState | Refused:
+def change_voters(state: ClusterState, change: changes.VoterChange) -> ClusterState | Refusal:
     if isinstance(change, changes.AddVoter):
         return _add_voter(state, change)
     if isinstance(change, changes.RemoveVoter):
@@ -47,51 +46,49 @@ def change_voters(state: ClusterState, change: changes.VoterChange) -> ClusterSt
     return _record_voter_uuid(state, change)
 
 
-def _set_witness(state: ClusterState, change: changes.SetWitness) -> ClusterState | Refused:
+def _set_witness(state: ClusterState, change: changes.SetWitness) -> ClusterState | Refusal:
     if not is_single_step(state.witness, change.witness):
-        return Refused("the witness gains or loses one vote at a time")
+        return conflict("the witness gains or loses one vote at a time")
     return state if change.witness == state.witness else replace(state, witness=change.witness)
 
 
-def _add_voter(state: ClusterState, change: changes.AddVoter) -> ClusterState | Refused:
+def _add_voter(state: ClusterState, change: changes.AddVoter) -> ClusterState | Refusal:
     present = state.voter_named(change.name)
     if present is not None:
         return _with_voter(state, replace(present, priority=change.priority))
     if len(state.voters) >= NODES_MAX:
-        return Refused(
-            Refusal(
-                Code.LIMIT,
-                f"cannot add {change.name}: a cluster can have at most {NODES_MAX} voters",
-            )
+        return Refusal(
+            Code.LIMIT,
+            f"cannot add {change.name}: a cluster can have at most {NODES_MAX} voters",
         )
     voters = (*state.voters, Voter(change.name, None, change.priority))
     return replace(state, voters=voters)
 
 
-def _remove_voter(state: ClusterState, change: changes.RemoveVoter) -> ClusterState | Refused:
+def _remove_voter(state: ClusterState, change: changes.RemoveVoter) -> ClusterState | Refusal:
     if state.voter_named(change.name) is None:
         return state
     if len(state.voters) == 1:
-        return Refused(f"cannot remove {change.name}: it is the last voter")
+        return conflict(f"cannot remove {change.name}: it is the last voter")
     voters = tuple(v for v in state.voters if v.name != change.name)
     return replace(remembered.without_node(state, change.name), voters=voters)
 
 
-def _record_voter_uuid(state: ClusterState, change: changes.BindVoter) -> ClusterState | Refused:
+def _record_voter_uuid(state: ClusterState, change: changes.BindVoter) -> ClusterState | Refusal:
     voter = state.voter_named(change.name)
     if voter is None:
-        return Refused(
-            Refusal(Code.NOT_FOUND, f"cannot bind {change.node}: there is no voter {change.name}")
+        return Refusal(
+            Code.NOT_FOUND, f"cannot bind {change.node}: there is no voter {change.name}"
         )
     if voter.node == change.node:
         return state
     elsewhere = state.voter(change.node)
     if elsewhere is not None:
-        return Refused(
+        return conflict(
             f"cannot bind {change.node} to {change.name}: it is already voter {elsewhere.name}"
         )
     if voter.node is not None and not change.replace:
-        return Refused(
+        return conflict(
             Hint(
                 f"{change.name} is bound to {voter.node}; if that node's state directory is "
                 "permanently lost, run ",
@@ -103,10 +100,10 @@ def _record_voter_uuid(state: ClusterState, change: changes.BindVoter) -> Cluste
     return _with_voter(state, replace(voter, node=change.node))
 
 
-def _clear_voter_uuid(state: ClusterState, voter: Voter) -> ClusterState | Refused:
+def _clear_voter_uuid(state: ClusterState, voter: Voter) -> ClusterState | Refusal:
     """Clear the voter's node UUID. A later change records the new UUID once the node connects."""
     if sum(v.node is not None for v in state.voters) == 1:
-        return Refused(f"cannot re-admit {voter.name}: it is the only voter")
+        return conflict(f"cannot re-admit {voter.name}: it is the only voter")
     return _with_voter(state, replace(voter, node=None))
 
 

@@ -61,21 +61,21 @@ def failure_refusal(copies: Copies, device: DeviceId) -> Refusal | None:
     )
 
 
-def erasure_warning(copies: Copies, path: str, present: Container[DeviceId]) -> str:
+def erasure_warning(copies: Copies, path: str, present: Container[DeviceId]) -> str | None:
     """Warn if the `present` disks lack some data. A refusal would break scripts that erase all."""
     state = copies.state
     if survives_without(state, *(one.device for one in copies if one.device not in present)):
-        return ""
+        return None
     return (
         f"{path} may be the best surviving copy of {state.name}, whose current members are not "
         "all found here; its data stays on the disk until that is reused"
     )
 
 
-def release_warning(copies: Copies) -> str:
+def release_warning(copies: Copies) -> str | None:
     """Warn that plain md knows neither trust nor votes. A refusal would break scripts."""
     if not (wrong := distrusted(copies)):
-        return ""
+        return None
     roles = sorted(one.member.role for one in copies if one.device in wrong)
     return (
         f"{copies.state.name} has unrepaired damage, which plain md may read and copy; assemble it "
@@ -83,10 +83,10 @@ def release_warning(copies: Copies) -> str:
     )
 
 
-def split_warning(copies: Copies, member: Member, path: str) -> str:
+def split_warning(copies: Copies, member: Member, path: str) -> str | None:
     """Warn that a backup from this member would have damage. A refusal would break scripts."""
     if member.device not in distrusted(copies):
-        return ""
+        return None
     return (
         f"{path} is outvoted or distrusted, so the snapshot may have damaged data; for a backup, "
         f"rejoin it and repair {copies.state.name} first"

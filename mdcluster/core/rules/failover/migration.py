@@ -85,13 +85,13 @@ class Facts:
     is_late: bool  # The phase has exceeded `PATIENCE`.
 
 
-def obstacle(services: Services) -> str:
-    """Return why these services cannot be on two hosts at once, or ''."""
+def obstacle(services: Services) -> str | None:
+    """Return why these services cannot be on two hosts at once, or None."""
     if services.mounts:
         return f"{services.mount_points[0]} cannot be mounted on two hosts"
     if services.address:
         return f"two hosts cannot have the address {services.address}"
-    return f"{services.units[0]} cannot run on two hosts" if services.units else ""
+    return f"{services.units[0]} cannot run on two hosts" if services.units else None
 
 
 def moves_live(failover: Failover) -> bool:
@@ -432,8 +432,8 @@ def _goes_on(failover: Failover, facts: Facts) -> bool:
     return _destination(failover, facts) == _names(failover, facts)[1] and not failover.moves_cold
 
 
-def _error(failover: Failover, status: ServiceStatus | None) -> str:
-    return status.duty_error if status and has_confirmed(failover, status) else ""
+def _error(failover: Failover, status: ServiceStatus | None) -> str | None:
+    return status.duty_error if status and has_confirmed(failover, status) else None
 
 
 def _has_guests(holder: Holder) -> bool:

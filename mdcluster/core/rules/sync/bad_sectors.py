@@ -33,7 +33,7 @@ REPAIR_RANGE_MAX_SECTORS: Final = 1024 * 2048
 """Largest range for one repair of bad sectors, since an interrupted one starts over."""
 
 
-def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | str:
+def note_bad_sectors(state: ArrayState, change: NoteBadSectors) -> ArrayState | Refusal:
     found = ranges.intersection(change.ranges, ((0, array_size_sectors(state)),))
     if change.unreadable:
         listed = ranges.union(state.unreadable, found)
@@ -100,12 +100,12 @@ def schedule_repair_after_re_add(state: ArrayState, member: Member) -> ArrayStat
     return _with_suspect_ranges(state, member.bad_sectors)
 
 
-def unreadable_limit_problem(unreadable: Ranges) -> str:
+def unreadable_limit_problem(unreadable: Ranges) -> str | None:
     if (
         len(unreadable) <= UNREADABLE_RANGES_MAX
         and ranges.total_sectors(unreadable) <= UNREADABLE_MAX_SECTORS
     ):
-        return ""
+        return None
     return (
         f"more than {UNREADABLE_RANGES_MAX} ranges or {UNREADABLE_MAX_SECTORS // 2048} MiB are "
         "unreadable on every member; overwrite those that --detail lists, or stop the array and "

@@ -23,7 +23,7 @@ from mdcluster.core.model.array import (
 from mdcluster.core.model.changes import BeginSync, Checkpoint, EndSync
 from mdcluster.core.model.cures import Hint, mdcadm, run_first, start_arguments
 from mdcluster.core.model.labels import sync_label
-from mdcluster.core.model.reasons import Code, Refusal, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, conflict
 from mdcluster.core.rules.geometry import (
     has_redundancy,
     may_scrub,
@@ -38,7 +38,7 @@ from mdcluster.core.rules.sync import bad_sectors, mismatches, scrubs, trust
 from mdcluster.core.rules.sync.crash_repair import advance_repair
 
 
-def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
+def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | Refusal:
     if change.ranged and state.sync is not None and state.sync.kind is SyncKind.RECOVER:
         return _begin_range_repair(state)  # the interrupted recovery resumes afterwards
     refused = f"{state.name}: cannot start {sync_label(change.kind)}"
@@ -47,7 +47,7 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
         return Refusal(Code.BUSY, cause, wait_for_sync_hint(state))
     if not state.active:
         hint = run_first(*start_arguments(state.name, exclusive=state.exclusive))
-        return Hint(f"{refused}: the array is stopped; ", hint)
+        return conflict(Hint(f"{refused}: the array is stopped; ", hint))
     if state.old_size_sectors is not None:
         return Refusal(Code.BUSY, f"{refused}: a resize has not reached every node yet; try again")
     recovering = _recovering_members(state)
@@ -70,7 +70,7 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
     }
     start = starts[change.kind]
     if start is None:
-        return prefixed(refused, _why_no_sync(state, change))
+        return _why_no_sync(state, change).prefixed(refused)
     if why := _why_invalid_repair(state, change):
         return why
     serial = state.last_sync_serial + 1
@@ -82,7 +82,7 @@ def begin_sync(state: ArrayState, change: BeginSync) -> ArrayState | str:
     return replace(state, sync=sync, last_sync_serial=serial)
 
 
-def _why_invalid_repair(state: ArrayState, change: BeginSync) -> str:
+def _why_invalid_repair(state: ArrayState, change: BeginSync) -> Refusal | None:
     if (change.trusted or change.listed_only) and change.kind is not SyncKind.REPAIR:
         return Refusal(Code.INVALID, f"{state.name}: only a repair takes --trust or --listed-only")
     if change.trusted and all(member.device != change.trusted for member in state.in_sync):
@@ -97,35 +97,39 @@ def _why_invalid_repair(state: ArrayState, change: BeginSync) -> str:
     if change.listed_only and not state.mismatches:
         hint = run_first("--action=check", state.name)
         return Refusal(Code.CONFLICT, f"{state.name}: no mismatches are listed", hint)
-    return ""
+    return None
 
 
-def _begin_range_repair(state: ArrayState) -> ArrayState | str:
+def _begin_range_repair(state: ArrayState) -> ArrayState | Refusal:
     if not bad_sectors.may_repair_range(state, during_recovery=state.sync is not None):
-        return f"{state.name}: no repair of bad sectors is due"
+        return conflict(f"{state.name}: no repair of bad sectors is due")
     span, serial = bad_sectors.next_repair_range(state), state.last_sync_serial + 1
     start = sync_positions_of(state, span)[0]
     sync = ActiveSync(serial, SyncKind.REPAIR, start, background=True, span=(span,))
     return replace(state, sync=sync, last_sync_serial=serial)
 
 
-def _why_no_sync(state: ArrayState, change: BeginSync) -> str:
+def _why_no_sync(state: ArrayState, change: BeginSync) -> Refusal:
     due = needs_sync(state)
     if change.kind not in SCRUB_KINDS or not state.running:
-        return "there is nothing to do" if state.running else "no node runs the array"
+        return (
+            conflict("there is nothing to do")
+            if state.running
+            else conflict("no node runs the array")
+        )
     if due is not None:
         return Refusal(Code.BUSY, f"a {sync_label(due)} is pending", wait_for_sync_hint(state))
     cause = "the array has no redundancy, so there is nothing to compare"
-    return Hint(cause, "; first ", restore_mirror_hint(state))
+    return conflict(Hint(cause, "; first ", restore_mirror_hint(state)))
 
 
-def cancel_scrub(state: ArrayState) -> ArrayState | str:
+def cancel_scrub(state: ArrayState) -> ArrayState | Refusal:
     cancelled = scrubs.cancel(without_scrub(trust.withdraw(state)))
     if state.sync is None or cancelled is not state:
         return cancelled
     sync = sync_label(state.sync.kind)
     cause = f"{state.name}: cannot cancel {sync}: the members differ until it is complete"
-    return Hint(cause, "; to suspend it, run ", mdcadm("--pause", state.name))
+    return conflict(Hint(cause, "; to suspend it, run ", mdcadm("--pause", state.name)))
 
 
 def without_scrub(state: ArrayState) -> ArrayState:
@@ -133,12 +137,12 @@ def without_scrub(state: ArrayState) -> ArrayState:
     return replace(state, sync=None) if scrubbing else state
 
 
-def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
+def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | Refusal:
     sync, position = state.sync, change.position_sectors
     if sync is None or sync.serial != change.serial:
-        return f"{state.name}: checkpoint for sync {change.serial}, which is not running"
+        return conflict(f"{state.name}: checkpoint for sync {change.serial}, which is not running")
     if not sync.position_sectors <= position <= sync_end_sectors(state):
-        return (
+        return conflict(
             f"{state.name}: checkpoint {position} is not within {sync.position_sectors} to "
             f"{sync_end_sectors(state)} sectors"
         )
@@ -160,12 +164,12 @@ def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
     return moved
 
 
-def end_sync(state: ArrayState, change: EndSync) -> ArrayState | str:
+def end_sync(state: ArrayState, change: EndSync) -> ArrayState | Refusal:
     sync = state.sync
     if sync is None and change.serial == state.last_sync_serial:
         return state
     if sync is None or sync.serial != change.serial:
-        return f"{state.name}: cannot end sync {change.serial}, which is not running"
+        return conflict(f"{state.name}: cannot end sync {change.serial}, which is not running")
     if sync.span:
         return bad_sectors.range_repaired(replace(state, sync=None), sync.span, change.unreadable)
     end = sync_end_sectors(state)

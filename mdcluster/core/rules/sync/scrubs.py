@@ -89,7 +89,7 @@ def _trusted_member(state: ArrayState, scrub: Scrub) -> Member | None:
     return next((m for m in state.in_sync if m.number == scrub.trusted_number), None)
 
 
-def set_window(state: ArrayState, change: SetCheckWindow) -> ArrayState | str:
+def set_window(state: ArrayState, change: SetCheckWindow) -> ArrayState | Refusal:
     scrub = state.scrub
     if scrub is None or scrub.repairs or not scrub.is_open:
         refusal = Refusal(Code.CONFLICT, f"{state.name} has no unfinished check")

@@ -8,9 +8,11 @@ from mdcluster.core.model.ids import Incarnation
 from mdcluster.core.rules.exclusive import is_activation
 
 
-def activation_wait(env: Env, detector: FailureDetector, state: object, change: Change) -> str:
+def activation_wait(
+    env: Env, detector: FailureDetector, state: object, change: Change
+) -> str | None:
     if not (is_activation(change, state) and isinstance(state, ArrayState) and change.node):
-        return ""
+        return None
     for incarnation in state.running:
         if not _is_responsive(env, detector, incarnation):
             name = env.name_of(incarnation.node)
@@ -23,7 +25,7 @@ def activation_wait(env: Env, detector: FailureDetector, state: object, change: 
         and not detector.has_reported(joiner)
     ):
         return f"waiting for an answer from {env.name_of(change.node)}"
-    return ""
+    return None
 
 
 def _is_responsive(env: Env, detector: FailureDetector, incarnation: Incarnation) -> bool:

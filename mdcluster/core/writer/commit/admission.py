@@ -6,7 +6,7 @@ from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ZERO_VERSION,
 )
-from mdcluster.core.model.reasons import Code, Refusal, ReplyState
+from mdcluster.core.model.reasons import Code, Refusal, ReplyState, Waiting
 from mdcluster.core.quorum.stable_state import tombstone_version
 from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
 from mdcluster.core.writer.commit.pipeline import QUEUE_MAX, Pipeline, Proposal, Stage
@@ -58,12 +58,12 @@ class Admission(Part):
         key = entry_key_of(proposal.change)
         pipeline = self.pipelines.get(key)
         if self._was_done_before_forget(proposal, pipeline):
-            self._replies.answer(proposal, ReplyState.DONE, "")
+            self._replies.answer(proposal, ReplyState.DONE)
             return
         if pipeline is not None and self._is_retry(pipeline, proposal):
             return
         if (refusal := self.memory.refusals.get(proposal.proposal_id)) is not None:
-            self._replies.answer(proposal, ReplyState.REFUSED, refusal)
+            self._replies.answer(proposal, refusal)
             return
         if term := self._evaluator.term_to_exceed(proposal.change):
             # The array's next commit version must exceed its event count, which needs a later term.
@@ -72,19 +72,19 @@ class Admission(Part):
             )
             return
         if refusal := self.capacity_refusal(pipeline):
-            self._replies.answer(proposal, ReplyState.REFUSED, refusal)
+            self._replies.answer(proposal, refusal)
             return
         pipeline = self.pipelines.setdefault(key, Pipeline(key))
         pipeline.queue.append(proposal)
         self._superblocks.on_queued(pipeline)
         self._queues.advance(pipeline)
 
-    def capacity_refusal(self, pipeline: Pipeline | None) -> str:
+    def capacity_refusal(self, pipeline: Pipeline | None) -> Refusal | None:
         if pipeline is None and len(self.pipelines) > ARRAYS_MAX:
             return Refusal(Code.LIMIT, f"a cluster can have at most {ARRAYS_MAX} arrays")
         if pipeline is not None and len(pipeline.queue) >= QUEUE_MAX:
             return Refusal(Code.BUSY, f"{QUEUE_MAX} changes are already queued; try again later")
-        return ""
+        return None
 
     def _was_done_before_forget(self, proposal: Proposal, pipeline: Pipeline | None) -> bool:
         """Detect a retry of a proposal that succeeded before its array was forgotten."""
@@ -104,21 +104,21 @@ class Admission(Part):
             if known.proposal_id == proposal.proposal_id:
                 known.origin = proposal.origin
                 if why := self._why_slow(pipeline) or self.applied.why_late(pipeline):
-                    self._replies.answer(proposal, ReplyState.WAITING, why)
+                    self._replies.answer(proposal, Waiting(why))
                 return True
         committed = pipeline.committed
         if committed is None or proposal.proposal_id not in committed.recent_proposals:
             return False
         if not pipeline.unapplied and pipeline.stage is Stage.IDLE:
-            self._replies.answer(proposal, ReplyState.DONE, "")
+            self._replies.answer(proposal, ReplyState.DONE)
         elif pipeline.unapplied and pipeline.unapplied[-1].proposal is None:
             pipeline.unapplied[-1].proposal = proposal
         return True
 
-    def _why_slow(self, pipeline: Pipeline) -> str:
+    def _why_slow(self, pipeline: Pipeline) -> str | None:
         storing = pipeline.stage in (Stage.REPLICATING, Stage.WRITING_SUPERBLOCKS)
         if not storing or pipeline.resend_ms < self.env.timing.retry_max_ms:
-            return ""
+            return None
         why = (
             f": {pipeline.stall_reason}"
             if pipeline.stage is Stage.WRITING_SUPERBLOCKS and pipeline.stall_reason

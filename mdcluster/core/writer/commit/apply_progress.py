@@ -120,8 +120,8 @@ class ApplyProgress:
             return False
         return _delays_progress(pipeline) or self._detector.died_after_leaving(incarnation)
 
-    def why_late(self, pipeline: Pipeline) -> str:
-        """Describe the nodes that are late, silent or failing to apply a commit, or return ''."""
+    def why_late(self, pipeline: Pipeline) -> str | None:
+        """Describe the nodes that are late, silent or failing to apply a commit, or return None."""
         missing = self.lagging_nodes(pipeline, pipeline.unapplied[0]) if pipeline.unapplied else []
         silent = []
         if missing and pipeline.unapplied[0].first_applied_ms is None:  # no deadline has started
@@ -135,7 +135,7 @@ class ApplyProgress:
             silent = [x for x in missing if x != self._env.me and self._detector.is_silent(x)]
         late = silent or [x for x in missing if self.is_late(pipeline, x)]
         if not late:
-            return ""
+            return None
         text = "; ".join(self._wait_record(pipeline, incarnation, "").text for incarnation in late)
         fenced = ", or the node is fenced" if silent or _delays_progress(pipeline) else ""
         ends = f"it goes on when that is done{fenced}: see --why on {self._env.name}"

@@ -41,7 +41,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.model.reasons import ReplyState
+from mdcluster.core.model.reasons import Answer, Refusal
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.writer.commit import superblock_pacer
@@ -148,11 +148,11 @@ class Commits:
     def propose(self, proposal: Proposal) -> None:
         self._admission.propose(proposal)
 
-    def capacity_refusal(self, pipeline: Pipeline | None) -> str:
+    def capacity_refusal(self, pipeline: Pipeline | None) -> Refusal | None:
         return self._admission.capacity_refusal(pipeline)
 
-    def answer(self, proposal: Proposal, state: ReplyState, text: str) -> None:
-        self._replies.answer(proposal, state, text)
+    def answer(self, proposal: Proposal, answer: Answer) -> None:
+        self._replies.answer(proposal, answer)
 
     def advance(self, pipeline: Pipeline) -> None:
         self._queues.advance(pipeline)
@@ -165,8 +165,8 @@ class Commits:
     ) -> bool:
         return self._queues.round_done(pipeline, running_nodes, first)
 
-    def round_failed(self, pipeline: Pipeline, state: ReplyState, why: str) -> None:
-        self._queues.round_failed(pipeline, state, why)
+    def round_failed(self, pipeline: Pipeline, answer: Answer) -> None:
+        self._queues.round_failed(pipeline, answer)
 
     def previous_voters(self, pipeline: Pipeline) -> ClusterState:
         return self._replication.previous_voters(pipeline)

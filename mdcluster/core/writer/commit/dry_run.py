@@ -13,18 +13,16 @@ from mdcluster.core.messages import DryRun, DryRunReply
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
-from mdcluster.core.model.reasons import Code, Refusal, as_refusal
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.waits import Wait
-from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.sync.unowned import needs_stopped_array, reported_state
 from mdcluster.core.writer.commit.commits import Commits, entry_key_of
 from mdcluster.core.writer.commit.evaluation import committed_state
 from mdcluster.core.writer.commit.pipeline import Pipeline, Proposal, Stage
 from mdcluster.core.writer.commit.round_planner import RoundPlanner, StartPlan
 
-DryRunCallback = Callable[[changes.DryRunPlan | str], None]  # a string is the reason for a refusal
+DryRunCallback = Callable[[changes.DryRunPlan | Refusal], None]
 
 
 class DryRunner:
@@ -45,10 +43,12 @@ class DryRunner:
 
     def on_dry_run(self, sender: Incarnation, msg: DryRun) -> None:
 
-        def send_reply(found: changes.DryRunPlan | str) -> None:
-            plan, refusal = (None, found) if isinstance(found, str) else (found, "")
-            code = as_refusal(refusal, Code.CONFLICT).code if refusal else ""
-            reply = DryRunReply(msg.term, msg.proposal, str(refusal), plan, code, cures_of(refusal))
+        def send_reply(found: changes.DryRunPlan | Refusal) -> None:
+            if isinstance(found, Refusal):
+                code = str(found.code)
+                reply = DryRunReply(msg.term, msg.proposal, str(found), None, code, found.cures)
+            else:
+                reply = DryRunReply(msg.term, msg.proposal, "", found)
             self._env.send(sender.node, reply)
 
         proposals = [Proposal(msg.proposal, change, msg.force, None) for change in msg.changes]
@@ -74,7 +74,7 @@ class DryRunner:
         state = reported_state(state) if isinstance(state, ArrayState) else None
         refusal = self._plan(pipeline, proposals)
         if (
-            isinstance(refusal, str)
+            isinstance(refusal, Refusal)
             or state is None
             or (state.running and (not state.exclusive or change.node in state.started_on))
         ):
@@ -90,10 +90,10 @@ class DryRunner:
             return
         self._opening.add(proposals[0].proposal_id)
 
-        def opened(found: StartPlan | str) -> None:
+        def opened(found: StartPlan | Refusal) -> None:
             self._opening.discard(proposals[0].proposal_id)
-            if isinstance(found, str):
-                done(as_refusal(found, Code.PREPARE_FAILED))
+            if isinstance(found, Refusal):
+                done(found)
             else:
                 done(self._plan(pipeline, proposals, found))
 
@@ -101,7 +101,7 @@ class DryRunner:
 
     def _plan(
         self, pipeline: Pipeline | None, proposals: list[Proposal], result: StartPlan | None = None
-    ) -> changes.DryRunPlan | str:
+    ) -> changes.DryRunPlan | Refusal:
         """Evaluate the changes in sequence, each on the state that its predecessors produce."""
         pipeline = pipeline or Pipeline(entry_key_of(proposals[0].change) if proposals else "")
         states: dict[str, ArrayState | ClusterState] = {}
@@ -117,7 +117,7 @@ class DryRunner:
             step = self._plan_change(
                 about, proposal, states.get(key, committed_state(about)), made, result
             )
-            if isinstance(step, str):
+            if isinstance(step, Refusal):
                 return step
             steps.append(step)
             states[key] = step.after
@@ -131,7 +131,7 @@ class DryRunner:
         before: ArrayState | ClusterState | None,
         made: list[changes.Change],
         result: StartPlan | None,
-    ) -> changes.PlannedChange | str:
+    ) -> changes.PlannedChange | Refusal:
         if (stop := self._required_stop(proposal.change)) is not None:
             made = [stop, *made]
             before = reported_state(before) if isinstance(before, ArrayState) else before
@@ -141,9 +141,9 @@ class DryRunner:
         if isinstance(proposal.change, changes.CreateArray | changes.AdoptArray):
             running_nodes = tuple(sorted(participants))
         after = self._commits.evaluator.evaluate(pipeline, proposal, running_nodes, made)
-        if isinstance(after, Refused):
+        if isinstance(after, Refusal):
             early = self._commits.evaluator.why_await_apply(pipeline, proposal.change)
-            return Refusal(Code.BUSY, early) if early else after.why
+            return Refusal(Code.BUSY, early) if early else after
         must = {x for s in (before, after) if isinstance(s, ArrayState) for x in s.running}
         return changes.PlannedChange(
             before, after, str(kind), tuple(sorted(participants)), tuple(sorted(must))

@@ -41,14 +41,14 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, run_first, stop_arguments
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, DeviceId, Incarnation
-from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.model.reasons import Code, Refusal, conflict
 from mdcluster.core.quorum.stable_state import (
     StableState,
     last_sync_serial_of_released,
     tombstone_version,
 )
 from mdcluster.core.rules.adoption import EVENT_COUNT_MAX
-from mdcluster.core.rules.arrays import Refused, apply_change, is_resyncing_dead_nodes
+from mdcluster.core.rules.arrays import apply_change, is_resyncing_dead_nodes
 from mdcluster.core.rules.cluster import capacity
 from mdcluster.core.rules.cluster.voters import (
     change_voters,
@@ -57,7 +57,7 @@ from mdcluster.core.rules.cluster.voters import (
     with_writer,
 )
 from mdcluster.core.rules.cluster.votes import is_quorum
-from mdcluster.core.rules.creation import why_not_erase
+from mdcluster.core.rules.copies.erasing import protection
 from mdcluster.core.rules.exclusive import start_refusal
 from mdcluster.core.rules.failover import lifecycle, remembered
 from mdcluster.core.rules.forks import resolves_fork
@@ -126,16 +126,15 @@ class ProposalEvaluator:
         proposal: Proposal,
         prepared: tuple[Incarnation, ...],
         preceding: Iterable[Change] = (),
-    ) -> ArrayState | ClusterState | Refused:
+    ) -> ArrayState | ClusterState | Refusal:
         """Return the proposal's new state or its refusal, assuming the changes in `preceding`."""
         preceding = tuple(preceding)
         if refusal := self._failover_refusal(proposal):
-            return Refused(refusal)
+            return refusal
         after = self._new_state(pipeline, proposal, prepared, preceding)
-        if isinstance(after, Refused):
+        if isinstance(after, Refusal):
             return after
-        why = self._why_over_capacity(pipeline, after, preceding)
-        return Refused(why) if why else after
+        return self._why_over_capacity(pipeline, after, preceding) or after
 
     def _failover_refusal(self, proposal: Proposal) -> Refusal | None:
         """Apply the rules of both the committed failovers and any that are being committed."""
@@ -150,7 +149,7 @@ class ProposalEvaluator:
             self._stable_state.cluster, state, proposal.change
         )
 
-    def _with_setting(self, cluster: ClusterState, change: _Setting) -> ClusterState | Refused:
+    def _with_setting(self, cluster: ClusterState, change: _Setting) -> ClusterState | Refusal:
         if isinstance(change, SetSyncBudget):
             given = {name: value for name, value in asdict(change).items() if value is not None}
             return replace(cluster, sync_budget=replace(cluster.sync_budget, **given))
@@ -161,7 +160,7 @@ class ProposalEvaluator:
             result = self._joining_refusal(cluster, change) or lifecycle.change_failover(
                 cluster, change, arrays
             )
-        return Refused(result) if isinstance(result, Refusal) else result
+        return result
 
     def _joining_refusal(self, cluster: ClusterState, change: _Setting) -> Refusal | None:
         """Keep an array out of a running failover while the owner may be about to lose it."""
@@ -177,8 +176,8 @@ class ProposalEvaluator:
 
     def _why_over_capacity(
         self, pipeline: Pipeline, after: ArrayState | ClusterState, first: tuple[Change, ...]
-    ) -> str:
-        """Return the limit that `after` exceeds, or ''. Commits in flight count towards limits."""
+    ) -> Refusal | None:
+        """Return the limit that `after` exceeds, or None. Commits in flight count too."""
         before, cluster = committed_state(pipeline), committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState)
         if isinstance(after, ClusterState):
@@ -186,9 +185,9 @@ class ProposalEvaluator:
             if after.witness is not None and cluster.witness is None:
                 return capacity.witness_limit_refusal(cluster, count)
             grows = len(after.voters) > len(cluster.voters)
-            return capacity.voter_limit_refusal(len(after.voters), count) if grows else ""
+            return capacity.voter_limit_refusal(len(after.voters), count) if grows else None
         if isinstance(before, ArrayState) and len(after.members) <= len(before.members):
-            return ""
+            return None
         arrays = (*self._unforgotten_arrays(pipeline.key, first), after)
         for one in (cluster, self._stable_state.cluster) if before is None else ():
             if why := capacity.array_limit_refusal(one, len(arrays)):
@@ -205,13 +204,13 @@ class ProposalEvaluator:
         proposal: Proposal,
         running_nodes: tuple[Incarnation, ...],
         first: tuple[Change, ...],
-    ) -> ArrayState | ClusterState | Refused:
+    ) -> ArrayState | ClusterState | Refusal:
         state = committed_state(pipeline)
         change = proposal.change
         cluster = committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState)
         if why := self._upgrade.refusal((change,), cluster):
-            return Refused(why)
+            return why
         if isinstance(change, Reconfigure):
             changed = replace(
                 cluster, level=change.level, timing=change.timing, next_timing=change.next_timing
@@ -242,7 +241,7 @@ class ProposalEvaluator:
             assert state is not None
             return self._erase_refusal(change, tuple(first)) or state
         if isinstance(state, ClusterState):
-            return Refused(Refusal(Code.NOT_FOUND, f"{pipeline.key} is not an array"))
+            return Refusal(Code.NOT_FOUND, f"{pipeline.key} is not an array")
         return self._new_array_state(pipeline, change, proposal.force, running_nodes, first)
 
     def _new_array_state(
@@ -252,11 +251,11 @@ class ProposalEvaluator:
         force: bool,
         running_nodes: tuple[Incarnation, ...],
         first: tuple[Change, ...],
-    ) -> ArrayState | Refused:
+    ) -> ArrayState | Refusal:
         state, cluster = committed_state(pipeline), committed_state(self._pipelines()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState) and not isinstance(state, ClusterState)
         if state is not None and self._is_being_forgotten(pipeline):
-            return Refused(f"{state.name} is being removed from the cluster")
+            return conflict(f"{state.name} is being removed from the cluster")
         alone = not first and isinstance(change, _SINGLE_ARRAY_CHANGES)
         others = () if alone else self._unforgotten_arrays(pipeline.key, first)
         on_members = self._stable_state.version_on_members(pipeline.key)
@@ -266,17 +265,17 @@ class ProposalEvaluator:
             judged = self._with_crash_details(pipeline, step)
             state = self._without_trust_in_dropped(pipeline, state, judged)
             result = apply_change(state, judged, others=others, on_members=on_members)
-            if isinstance(result, Refused):
+            if isinstance(result, Refusal):
                 return result
             state = self._blank_slots.free(pipeline, result) if step in endings else result
         if must_start_for_scrub(state, change):
             start = StartArray(change.array, node=self._env.me.node, sync_only=True)
             result = apply_change(state, start, others=others, prepared=(self._env.me,))
-            if isinstance(result, Refused):
+            if isinstance(result, Refusal):
                 return result
             state = result
         if state is not None and (why := start_refusal(state, change, self._env.name_of)):
-            return Refused(why)
+            return why
         judged = self._with_crash_details(pipeline, change)
         return apply_change(
             self._without_trust_in_dropped(pipeline, state, judged),
@@ -317,9 +316,9 @@ class ProposalEvaluator:
             return with_full_recoveries(state, change.unsent_failures)
         return with_full_recoveries(state, pipeline.dropped_members.of(host))
 
-    def refusal(self, pipeline: Pipeline, proposal: Proposal) -> str:
+    def refusal(self, pipeline: Pipeline, proposal: Proposal) -> Refusal | None:
         result = self.evaluate(pipeline, proposal, ())
-        return result.why if isinstance(result, Refused) else ""
+        return result if isinstance(result, Refusal) else None
 
     def other_arrays(self, key: str) -> tuple[ArrayState, ...]:
         """Return the states of all other arrays, including states that are not committed yet."""
@@ -330,8 +329,8 @@ class ProposalEvaluator:
                 states.append(entry.state)
         return tuple(states)
 
-    def why_await_apply(self, pipeline: Pipeline, change: Change) -> str:
-        """Return why the change must wait for nodes to apply earlier commits, or ''.
+    def why_await_apply(self, pipeline: Pipeline, change: Change) -> str | None:
+        """Return why the change must wait for nodes to apply earlier commits, or None.
         A reshape must start from a state that every node has (see `reshape.py`). A device may be
         erased only when no node can still use it as a member."""
         why = activation_wait(self._env, self._detector, committed_state(pipeline), change)
@@ -349,7 +348,7 @@ class ProposalEvaluator:
             unapplied = not all(c.is_version_bump for c in pipeline.unapplied)
             early = unapplied and Policy.WAITS_FOR_APPLY in policy_of(change)
         if not early or about is None or about.committed is None:
-            return ""
+            return None
         name = about.committed.state.name
         return f"{name}: waiting for every node to apply the previous change"
 
@@ -377,7 +376,7 @@ class ProposalEvaluator:
             if commit.removed_members is None or device in commit.removed_members
         )
 
-    def retry_reason(self, pipeline: Pipeline, change: Change) -> str:
+    def retry_reason(self, pipeline: Pipeline, change: Change) -> str | None:
         state = committed_state(pipeline)
         if isinstance(state, ClusterState):
             return self._why_delay_voter_change(state, change) or self._why_delay_forget(change)
@@ -390,14 +389,14 @@ class ProposalEvaluator:
             or _why_await_repair(state, change)
         )
 
-    def _why_await_silent_node(self, state: ArrayState | None, change: Change) -> str:
+    def _why_await_silent_node(self, state: ArrayState | None, change: Change) -> str | None:
         node = change.node if isinstance(change, StartArray) else None
         if node is not None and node in self._detector.up and not self._detector.alive(node):
             return f"waiting for a heartbeat from {self._env.name_of(node)}"
         if not (isinstance(change, StartArray) and state is not None and state.running):
-            return ""
+            return None
         if any(self._detector.has_reported(incarnation) for incarnation in state.running):
-            return ""
+            return None
         names = sorted({self._env.name_of(incarnation.node) for incarnation in state.running})
         return (
             f"{state.name}: listed as running on {', '.join(names)}; waiting until one of these "
@@ -421,31 +420,31 @@ class ProposalEvaluator:
 
     def _add_tombstone(
         self, state: ClusterState, change: ForgetArray, *, stopped: bool = False
-    ) -> ClusterState | Refused:
+    ) -> ClusterState | Refusal:
         """Add a tombstone, or refuse. `stopped` means that a dry run assumes an earlier stop."""
         given_up = change.version == ZERO_VERSION
         pipeline = self._pipelines().get(change.array)
         entry = pipeline.committed if pipeline and given_up else None
         if entry is not None and isinstance(entry.state, ArrayState):
             if entry.state.snapshot is not None:
-                return Refused(snapshot_conflict(entry.state.snapshot))
+                return snapshot_conflict(entry.state.snapshot)
             change = replace(change, version=entry.version, serial=entry.state.last_sync_serial)
         if stopped or self.may_forget(change):
             return forget_array(state, change)
         name = entry.state.name if entry else f"array {change.array}"
         why = Hint(f"{name} is running or starting; ", run_first(*stop_arguments(name)))
-        return Refused(why) if given_up else state
+        return conflict(why) if given_up else state
 
-    def _why_delay_forget(self, change: Change) -> str:
+    def _why_delay_forget(self, change: Change) -> str | None:
         if not (isinstance(change, ForgetArray) and change.lost):
-            return ""
+            return None
         pipeline = self._pipelines().get(change.array)
         entry = pipeline.committed if pipeline else None
         if entry is None or not isinstance(entry.state, ArrayState):
-            return ""
+            return None
         runs = not entry.state.released and not self._is_out_of_use(entry.state, entry.version)
         if runs or self.may_forget(replace(change, version=entry.version)):
-            return ""
+            return None
         return f"{entry.state.name}: waiting for every node to apply the previous change"
 
     def _is_being_forgotten(self, pipeline: Pipeline) -> bool:
@@ -482,16 +481,16 @@ class ProposalEvaluator:
             return self._stable_state.version_on_members(state.uuid) >= version
         return not (state.active or state.running)
 
-    def _why_delay_voter_change(self, state: ClusterState, change: Change) -> str:
-        """Return why a voter change must wait, or ''. A quorum of the new voters must first store
+    def _why_delay_voter_change(self, state: ClusterState, change: Change) -> str | None:
+        """Return why a voter change must wait, or None. A quorum of the new voters must first store
         every committed entry. Quorums of consecutive voter sets overlap, but after two changes they
         need not, so an entry that only some of the first set have could be lost."""
         if Policy.CHANGES_VOTERS not in policy_of(change):
-            return ""
+            return None
         assert isinstance(change, VoterChange)
         voters = change_voters(state, change)
-        if isinstance(voters, Refused) or voters == state:
-            return ""
+        if isinstance(voters, Refusal) or voters == state:
+            return None
         if not self._has_reachable_quorum(voters):
             return "the new voters would have no quorum; bring back the witness or another node"
         joins = isinstance(change, BindVoter) and voters.voter(change.node)
@@ -505,7 +504,7 @@ class ProposalEvaluator:
                     "waiting for a quorum of the new voters to store the latest commit of "
                     f"{pipeline.committed.state.name}"
                 )
-        return ""
+        return None
 
     def _changes_ending_fenced_nodes(self, state: ArrayState | None) -> list[EndIncarnation]:
         """Return `EndIncarnation` for each fenced node, so that a stop cannot mark it as clean."""
@@ -522,15 +521,15 @@ class ProposalEvaluator:
         found = self._progress(state) if state is not None and ends else None
         return (found,) if found is not None else ()
 
-    def _transfer_refusal(self, change: TransferWriter) -> Refused | None:
+    def _transfer_refusal(self, change: TransferWriter) -> Refusal | None:
         name = self._env.name_of(change.target)
         if self._stable_state.cluster.voter(change.target) is None:
-            return Refused(f"cannot transfer the writer role to {name}: it is not a voter")
+            return conflict(f"cannot transfer the writer role to {name}: it is not a voter")
         if not self._detector.alive(change.target):
-            return Refused(f"cannot transfer the writer role to {name}: it does not answer")
+            return conflict(f"cannot transfer the writer role to {name}: it does not answer")
         return None
 
-    def _erase_refusal(self, change: EraseDevice, first: tuple[Change, ...]) -> Refused | None:
+    def _erase_refusal(self, change: EraseDevice, first: tuple[Change, ...]) -> Refusal | None:
         """Refuse to erase a member, unless a change in `first` removes it or forgets its array."""
         if any(isinstance(c, RemoveMember) and c.device == change.device for c in first):
             return None
@@ -538,22 +537,21 @@ class ProposalEvaluator:
         pipelines = (t for t in self._pipelines().values() if t.key not in forgotten)
         entries = (e for t in pipelines for e in (t.committed, t.entry) if e is not None)
         states = [e.state for e in entries if isinstance(e.state, ArrayState)]
-        problem = why_not_erase(change.device, change.path, states)
-        return Refused(problem) if problem else None
+        return protection(change.device, change.path, states)
 
 
-def _why_await_resize(state: ArrayState | None, change: Change) -> str:
+def _why_await_resize(state: ArrayState | None, change: Change) -> str | None:
     if state is None or state.old_size_sectors is None:
-        return ""
+        return None
     if Policy.WAITS_FOR_GROW not in policy_of(change):
-        return ""
+        return None
     return f"{state.name}: waiting for every node to apply the new size"
 
 
-def _why_await_new_bitmap(state: ArrayState | None, change: Change) -> str:
+def _why_await_new_bitmap(state: ArrayState | None, change: Change) -> str | None:
     pending = state is not None and state.bitmap is BitmapMode.PENDING
     if state is None or not pending or Policy.WAITS_FOR_GROW not in policy_of(change):
-        return ""
+        return None
     return f"{state.name}: waiting until every node has added its bitmap"
 
 
@@ -569,20 +567,20 @@ def _full_stop_if_last_node(
     return change
 
 
-def _why_await_bitmap_resync(state: ArrayState | None, change: Change) -> str:
+def _why_await_bitmap_resync(state: ArrayState | None, change: Change) -> str | None:
     stops_sync = Policy.STOPS_SYNC in policy_of(change)
     if not stops_sync or state is None or not is_resyncing_dead_nodes(state):
-        return ""
+        return None
     return f"{state.name}: waiting for the bitmap resync that follows a node failure"
 
 
-def _why_await_repair(state: ArrayState | None, change: Change) -> str:
+def _why_await_repair(state: ArrayState | None, change: Change) -> str | None:
     if (
         state is None
         or not scrubs.gives_way(state)
         or Policy.REFUSED_DURING_SYNC not in policy_of(change)
     ):
-        return ""
+        return None
     work = "background repair" if is_repairing(state) else "resumed check or repair"
     return f"{state.name}: interrupting the {work}"
 

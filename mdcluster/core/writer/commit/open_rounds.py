@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies import views
 from mdcluster.core.writer.commit.rounds import OnRoundDone, Round, RoundReply, Rounds
 
@@ -22,8 +23,8 @@ def open_and_compare(
     starters, others = nodes
     devices = tuple(member.device for member in state.writable)
 
-    def opened(round_: Round, why: str) -> None:
-        def compare(second: Round, _: str) -> None:
+    def opened(round_: Round, why: Refusal | None) -> None:
+        def compare(second: Round, _: Refusal | None) -> None:
             if second is not round_:
                 rounds.abandon(second)
             seen = {x: dict(one.found) for x, one in (second.replies | round_.replies).items()}
@@ -40,6 +41,6 @@ def open_and_compare(
         elif others:
             rounds.open_members(state.uuid, devices, others, compare, scan_only=True)
         else:
-            compare(round_, "")
+            compare(round_, None)
 
     rounds.open_members(state.uuid, devices, starters, opened)

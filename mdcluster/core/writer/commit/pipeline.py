@@ -9,7 +9,7 @@ from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import BumpEventCount, Change
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId, Incarnation, NodeId
-from mdcluster.core.model.reasons import ReplyState
+from mdcluster.core.model.reasons import Answer
 from mdcluster.core.rules.copies.verdicts import FailedWrites
 from mdcluster.core.rules.old_copies import AcceptedOldCopies
 from mdcluster.core.writer.commit.dropped_members import DroppedMembers
@@ -31,7 +31,7 @@ class Proposal:
 class FailoverProposal(Proposal):
     """A start or stop that a failover makes itself."""
 
-    on_answer: Callable[[ReplyState, str], None]
+    on_answer: Callable[[Answer], None]
 
 
 class Stage(StrEnum):

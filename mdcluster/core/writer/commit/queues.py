@@ -12,8 +12,12 @@ from mdcluster.core.model.ids import (
     CommitVersion,
     Incarnation,
 )
-from mdcluster.core.model.reasons import Code, ReplyState, as_refusal
-from mdcluster.core.rules.arrays import Refused
+from mdcluster.core.model.reasons import (
+    Answer,
+    Refusal,
+    ReplyState,
+    Waiting,
+)
 from mdcluster.core.rules.join_epochs import numbered_in_term
 from mdcluster.core.rules.old_copies import accept_old_copies, expire_old_copies
 from mdcluster.core.rules.policy import Policy, policy_of
@@ -63,27 +67,27 @@ class Queues(Part):
             pipeline.proposal = proposal
             why = self._evaluator.retry_reason(pipeline, proposal.change)
             if why := why or self.hooks.stop_unowned_sync(proposal):  # the proposer will retry
-                self._finish_without_commit(pipeline, ReplyState.WAITING, why)
+                self._finish_without_commit(pipeline, Waiting(why))
                 continue
             probed = Policy.PROBE_FIRST in policy_of(proposal.change)
-            refusal = "" if probed else self._evaluator.refusal(pipeline, proposal)
+            refusal = None if probed else self._evaluator.refusal(pipeline, proposal)
             if refusal:
-                self._finish_without_commit(pipeline, ReplyState.REFUSED, refusal)
+                self._finish_without_commit(pipeline, refusal)
             elif why := self._wait_reason(pipeline, proposal.change):
-                self._finish_without_commit(pipeline, ReplyState.WAITING, why)
+                self._finish_without_commit(pipeline, Waiting(why))
             elif self.hooks.start_round(pipeline, proposal):
                 pipeline.stage = Stage.ROUND
             else:
                 self._commit_proposal(pipeline, ())
 
-    def _wait_reason(self, pipeline: Pipeline, change: changes.Change) -> str:
+    def _wait_reason(self, pipeline: Pipeline, change: changes.Change) -> str | None:
         why = self._evaluator.why_await_apply(pipeline, change)
         return why or self.hooks.former_writers.wait_reason(change)
 
-    def _finish_without_commit(self, pipeline: Pipeline, state: ReplyState, text: str) -> None:
+    def _finish_without_commit(self, pipeline: Pipeline, answer: Answer) -> None:
         proposal, pipeline.proposal = pipeline.proposal, None
         if proposal is not None:
-            self._replies.answer(proposal, state, text)
+            self._replies.answer(proposal, answer)
         if pipeline.committed is None and not pipeline.queue and pipeline.entry is None:
             self.pipelines.pop(pipeline.key, None)  # the array was never created
 
@@ -99,10 +103,9 @@ class Queues(Part):
         self.advance(pipeline)
         return made
 
-    def round_failed(self, pipeline: Pipeline, state: ReplyState, why: str) -> None:
+    def round_failed(self, pipeline: Pipeline, answer: Answer) -> None:
         pipeline.stage = Stage.IDLE
-        text = as_refusal(why, Code.PREPARE_FAILED) if state == ReplyState.REFUSED else why
-        self._finish_without_commit(pipeline, state, text)
+        self._finish_without_commit(pipeline, answer)
         self.advance(pipeline)
 
     def _commit_proposal(
@@ -115,8 +118,8 @@ class Queues(Part):
         assert proposal is not None
         assert not self.shared.recommits, "a change must follow the recommit of every entry"
         result = self._evaluator.evaluate(pipeline, proposal, running_nodes, first)
-        if isinstance(result, Refused):
-            self._finish_without_commit(pipeline, ReplyState.REFUSED, result.why)
+        if isinstance(result, Refusal):
+            self._finish_without_commit(pipeline, result)
             return False
         before = committed_state(pipeline)
         if result is before and Policy.COMMIT_EVEN_IF_NOOP not in policy_of(proposal.change):
@@ -124,7 +127,7 @@ class Queues(Part):
                 pipeline.proposal = None
                 pipeline.awaiting_tombstone = [*pipeline.awaiting_tombstone, proposal][-QUEUE_MAX:]
             else:
-                self._finish_without_commit(pipeline, ReplyState.DONE, "")
+                self._finish_without_commit(pipeline, ReplyState.DONE)
             return True
         proposal.force = proposal.force and result is not before  # a no-op does not count as forced
         recent = pipeline.committed.recent_proposals if pipeline.committed else ()

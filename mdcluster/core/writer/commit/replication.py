@@ -122,7 +122,7 @@ class Replication(Part):
         pipeline.unapplied.append(commit)
         if proposal is not None and commit.is_version_bump:
             # Every retry would be another commit, so the reply must not wait for a silent node.
-            self._replies.answer(proposal, ReplyState.DONE, "")
+            self._replies.answer(proposal, ReplyState.DONE)
             proposal.origin = None
         pipeline.blocks_writes |= blocks_writes(before, commit)
         if isinstance(before, ArrayState):
@@ -154,9 +154,9 @@ class Replication(Part):
         for proposal in pending_proposals(pipeline):
             if is_still_queued(proposal, pipeline):
                 gone = Refusal(Code.NOT_FOUND, "the array no longer exists")
-                self._replies.answer(proposal, ReplyState.REFUSED, gone)
+                self._replies.answer(proposal, gone)
             else:
-                self._replies.answer(proposal, ReplyState.DONE, "")
+                self._replies.answer(proposal, ReplyState.DONE)
 
 
 def _removed_devices(

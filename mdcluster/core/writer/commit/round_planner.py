@@ -42,9 +42,9 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
-from mdcluster.core.model.reasons import Code, Refusal, ReplyState, prefixed
+from mdcluster.core.model.reasons import Code, Refusal, Waiting
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.copies import survivors
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.exclusive import nodes_to_stop
@@ -56,7 +56,14 @@ from mdcluster.core.writer.commit.commits import Commits
 from mdcluster.core.writer.commit.evaluation import committed_state
 from mdcluster.core.writer.commit.open_rounds import open_and_compare
 from mdcluster.core.writer.commit.pipeline import Pipeline, Proposal
-from mdcluster.core.writer.commit.rounds import OnRoundDone, Round, RoundKind, RoundReply, Rounds
+from mdcluster.core.writer.commit.rounds import (
+    OnRoundDone,
+    Round,
+    RoundKind,
+    RoundReply,
+    Rounds,
+    prepare_failed,
+)
 from mdcluster.core.writer.commit.site_tie_break import LostMirrorsByNode, SiteTieBreaker
 from mdcluster.core.writer.former_writers import FormerWriters
 from mdcluster.core.writer.memory import WriterMemory
@@ -237,12 +244,10 @@ class RoundPlanner:
         members: tuple[NewMember, ...],
         incarnations: set[Incarnation],
     ) -> None:
-        def done(round_: Round, why: str) -> None:
+        def done(round_: Round, why: Refusal | None) -> None:
             if why and round_.message is not None and isinstance(proposal.change, ReAddMember):
-                why += (
-                    "; a member cannot be re-added until every node has applied its failure, see "
-                    "--why"
-                )
+                hint = "a member cannot be re-added until every node has applied its failure"
+                why = why._replace(hint=f"{hint}, see --why")
             problem = (
                 why
                 or self._first_error(round_)
@@ -272,24 +277,28 @@ class RoundPlanner:
         incarnation = self._detector.incarnations.get(proposal.origin)
         return set() if incarnation is None else {incarnation}
 
-    def _first_error(self, round_: Round) -> str:
+    def _first_error(self, round_: Round) -> Refusal | None:
         if round_.requesting_node and round_.requesting_node not in {
             incarnation.node for incarnation in round_.replies
         }:
             name = self._env.name_of(round_.requesting_node)
-            return f"lost the connection to node {name}, where the devices were named; try again"
+            return prepare_failed(
+                f"lost the connection to node {name}, where the devices were named; try again"
+            )
         for incarnation, reply in sorted(round_.replies.items()):
             name = self._env.name_of(incarnation.node)
             if reply.problem:
-                return f"node {name}: {reply.problem}"
+                return prepare_failed(f"node {name}: {reply.problem}")
             for device, why in reply.missing:
-                return f"node {name} cannot use device {device}: {why}"
-        return ""
+                return prepare_failed(f"node {name} cannot use device {device}: {why}")
+        return None
 
-    def _why_too_old_to_re_add(self, pipeline: Pipeline, change: Change, round_: Round) -> str:
+    def _why_too_old_to_re_add(
+        self, pipeline: Pipeline, change: Change, round_: Round
+    ) -> Refusal | None:
         """Return a refusal if the disk is older than at its failure: bitmaps miss those writes."""
         if not isinstance(change, ReAddMember):
-            return ""
+            return None
         assert pipeline.committed is not None and isinstance(pipeline.committed.state, ArrayState)
         member = _returning_member(pipeline.committed.state, change.device)
         for reply in round_.replies.values():
@@ -300,13 +309,14 @@ class RoundPlanner:
                         f"{version.events}, but the member had events "
                         f"{member.version_at_failure.events} when it failed"
                     )
-                    return Hint(full_recovery_refusal(pipeline.committed.state, device, cause))
-        return ""
+                    refusal = full_recovery_refusal(pipeline.committed.state, device, cause)
+                    return prepare_failed(refusal.text)
+        return None
 
     def _start_erase_round(
         self, pipeline: Pipeline, proposal: Proposal, change: EraseDevice
     ) -> None:
-        def done(round_: Round, why: str) -> None:
+        def done(round_: Round, why: Refusal | None) -> None:
             if why:
                 self._refuse(pipeline, why)
             else:
@@ -321,7 +331,7 @@ class RoundPlanner:
         state = about.committed.state if about is not None and about.committed else None
         assert isinstance(state, ArrayState)
 
-        def done(round_: Round, why: str) -> None:
+        def done(round_: Round, why: Refusal | None) -> None:
             self._rounds.abandon(round_)
             replies = sorted(round_.replies.items())
             found = [
@@ -330,18 +340,18 @@ class RoundPlanner:
                 for device, shown in reply.found
                 if survivors.forbids_forgetting(Copies(state), device, shown, round_.on_members)
             ]
-            problem = why or next((reply.problem for _, reply in replies if reply.problem), "")
+            failed = (prepare_failed(reply.problem) for _, reply in replies if reply.problem)
+            problem = why or next(failed, None)
             if found:
                 incarnation, device = found[0]
                 cause = f"node {self._env.name_of(incarnation.node)} still sees member {device}"
                 erase = mdcadm("--zero-superblock", DEVICE, risky=True)
-                problem = Hint(
-                    cause, ", which has current data; unmap it, or give up its data: ", erase
-                )
+                hint = Hint("unmap it, or give up its data: ", erase)
+                problem = Refusal(Code.PREPARE_FAILED, f"{cause}, which has current data", hint)
             if problem:
-                self._refuse(pipeline, prefixed(state.name, problem))
+                self._refuse(pipeline, problem.prefixed(state.name))
             elif busy := self._commits.evaluator.retry_reason(pipeline, change):
-                self._commits.round_failed(pipeline, ReplyState.WAITING, busy)
+                self._commits.round_failed(pipeline, Waiting(busy))
             else:
                 self._commits.round_done(pipeline, ())
 
@@ -358,7 +368,7 @@ class RoundPlanner:
         state: ArrayState,
         incarnations: set[Incarnation],
     ) -> None:
-        def done(round_: Round, why: str) -> None:
+        def done(round_: Round, why: Refusal | None) -> None:
             missing = self._missing_by_node(round_, proposal.force)
             for incarnation, reply in round_.replies.items():
                 self._note_missing(
@@ -370,7 +380,7 @@ class RoundPlanner:
             found = self._plan_start(proposal.change, state, round_, why, proposal.force)
             if isinstance(found, StartPlan) and (waits := self._why_await_members(proposal, found)):
                 self._rounds.abandon(round_)
-                self._commits.round_failed(pipeline, ReplyState.WAITING, f"{state.name}: {waits}")
+                self._commits.round_failed(pipeline, Waiting(f"{state.name}: {waits}"))
             elif isinstance(found, StartPlan):
                 proposal.outdated_members = self._outdated_members(round_) if proposal.force else ()
                 self._commits.round_done(pipeline, found.nodes, found.failures)
@@ -384,15 +394,15 @@ class RoundPlanner:
         others = self._detector.candidates() - nodes
         open_and_compare(self._rounds, state, (nodes, others), self._env.name_of, done)
 
-    def _why_await_members(self, request: Proposal, found: StartPlan) -> str:
+    def _why_await_members(self, request: Proposal, found: StartPlan) -> str | None:
         change, now_ms = request.change, self._env.now_ms
         if not isinstance(change, StartArray) or change.run or not change.run_after_wait:
-            return ""
+            return None
         proposal, since_ms = self._degraded_start_waits.pop(change.array, ("", 0))
         since_ms = since_ms if proposal == request.proposal_id else now_ms
         wait_ms = self._env.config.degraded_wait_ms
         if not found.failures or now_ms - since_ms >= wait_ms:
-            return ""
+            return None
         self._degraded_start_waits[change.array] = request.proposal_id, since_ms
         missing = ", ".join(failure.device for failure in found.failures)
         return f"waiting up to {wait_ms} ms (degraded_wait_ms) for {missing}"
@@ -408,20 +418,20 @@ class RoundPlanner:
         change: StartArray,
         state: ArrayState,
         force: bool,
-        done: Callable[["StartPlan | str"], None],
+        done: Callable[["StartPlan | Refusal"], None],
     ) -> None:
         """Dry-run a start: the nodes open the members and then close them again."""
 
-        def tried(round_: Round, why: str) -> None:
+        def tried(round_: Round, why: Refusal | None) -> None:
             self._rounds.abandon(round_)
             done(self._plan_start(change, state, round_, why, force))
 
         self._open_members(state, _filter_by_node(self._detector.candidates(), change.node), tried)
 
     def _plan_start(
-        self, change: Change, state: ArrayState, round_: Round, why: str, force: bool
-    ) -> "StartPlan | str":
-        """Evaluate the replies of the nodes that opened the members. A string is a refusal."""
+        self, change: Change, state: ArrayState, round_: Round, why: Refusal | None, force: bool
+    ) -> "StartPlan | Refusal":
+        """Evaluate the replies of the nodes that opened the members."""
         unlisted = _omitted_members(change, state)
         found = {x: unlisted | lacks for x, lacks in self._missing_by_node(round_, force).items()}
         able = tuple(sorted(incarnation for incarnation, missing in found.items() if not missing))
@@ -430,7 +440,7 @@ class RoundPlanner:
         if able:
             return StartPlan(able, self._failures_for_outdated(state, round_) if force else ())
         gone = _missing_everywhere(list(found.values())) if found else {}
-        text = why or _describe_missing(found, self._env) or self._first_error(round_)
+        text = str(why or _describe_missing(found, self._env) or self._first_error(round_) or "")
         if unlisted and gone == unlisted:
             text = f"members not among the devices given: {', '.join(unlisted)}"
         text = text or "the node is not connected to the writer"
@@ -441,7 +451,7 @@ class RoundPlanner:
             or state.running
             or not round_.participants
         ):
-            return text
+            return prepare_failed(text)
         failures = _failures_for_missing(state, gone)
         if change.run_after_wait and not change.run:
             failures = tuple(replace(failure, io_error=True) for failure in failures)
@@ -452,7 +462,7 @@ class RoundPlanner:
             return StartPlan(tuple(sorted(running_nodes)), failures)
         can_start = bool(failures or not found)
         hint = self._start_advice(state, round_, can_start=can_start, has_omitted=bool(unlisted))
-        return Hint(f"{state.name}: {text}; ", hint)
+        return Refusal(Code.PREPARE_FAILED, f"{state.name}: {text}", hint)
 
     def _start_advice(
         self, state: ArrayState, round_: Round, *, can_start: bool, has_omitted: bool
@@ -474,7 +484,7 @@ class RoundPlanner:
         """Return a `FailMember` for each outdated member that the array can spare, oldest first."""
         for failure in first:
             after = apply_change(state, failure, others=())
-            assert not isinstance(after, Refused)  # `_failures_for_missing` has checked the failure
+            assert not isinstance(after, Refusal)  # `_failures_for_missing` has checked the failure
             state = after
         shown = {pair for reply in round_.replies.values() for pair in reply.found}
         failures = []
@@ -484,7 +494,7 @@ class RoundPlanner:
                 continue
             failure = FailMember(state.uuid, device, "outdated; other members have newer data")
             after = apply_change(state, failure, others=())
-            if not isinstance(after, Refused):
+            if not isinstance(after, Refusal):
                 state = after
                 failures.append(failure)
         return tuple(failures)
@@ -511,7 +521,7 @@ class RoundPlanner:
         """Make the round first check that no node has the array open, so a refusal stops none."""
 
         def check(array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
-            def checked(round_: Round, why: str) -> None:
+            def checked(round_: Round, why: Refusal | None) -> None:
                 if why or self._first_error(round_):
                     done(round_, why)
                 else:
@@ -525,7 +535,7 @@ class RoundPlanner:
         """Return a starter of `SPLIT` rounds that stores the longest write pause in the change."""
 
         def begin(array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone) -> None:
-            def answered(round_: Round, why: str) -> None:
+            def answered(round_: Round, why: Refusal | None) -> None:
                 if isinstance(proposal.change, CompleteSplit):
                     pauses_ms = (reply.pause_ms for reply in round_.replies.values())
                     proposal.change = replace(proposal.change, pause_ms=max(pauses_ms, default=0))
@@ -543,11 +553,11 @@ class RoundPlanner:
         start_round: RoundStarter,
         incarnations: set[Incarnation],
     ) -> None:
-        def done(round_: Round, why: str) -> None:
+        def done(round_: Round, why: Refusal | None) -> None:
             problem = why or self._first_error(round_)
             if problem:
                 self._rounds.abandon(round_)
-                self._refuse(pipeline, f"cannot {verb} {state.name}: {problem}")
+                self._refuse(pipeline, problem.prefixed(f"cannot {verb} {state.name}"))
             elif not self._commits.round_done(pipeline, ()):
                 self._rounds.abandon(round_)  # the change was refused, so the nodes undo the round
 
@@ -573,7 +583,7 @@ class RoundPlanner:
         last = not survives_without(state, change.device)
         in_sync = any(member.device == change.device for member in state.in_sync)
 
-        def probed(round_: Round, why: str) -> None:
+        def probed(round_: Round, why: Refusal | None) -> None:
             users = {x for x, reply in round_.replies.items() if not reply.problem}
             fine = not why and bool(users) and len(users) == len(round_.replies)
             if users and change.unreachable and in_sync and not last:
@@ -617,8 +627,8 @@ class RoundPlanner:
         text = f"{name}, on the writer's side, can reach no other copy"
         self._refuse(pipeline, Refusal(Code.BUSY, text))
 
-    def _refuse(self, pipeline: Pipeline, why: str) -> None:
-        self._commits.round_failed(pipeline, ReplyState.REFUSED, why)
+    def _refuse(self, pipeline: Pipeline, why: Refusal) -> None:
+        self._commits.round_failed(pipeline, why)
 
 
 def _filter_by_node(incarnations: set[Incarnation], node: NodeId | None) -> set[Incarnation]:
@@ -666,7 +676,7 @@ def _failures_for_missing(state: ArrayState, gone: MissingDevices) -> tuple[Fail
     failures = tuple(FailMember(state.uuid, d, str(why)) for d, why in sorted(gone.items()))
     for failure in failures:
         after = apply_change(state, failure, others=())
-        if isinstance(after, Refused):
+        if isinstance(after, Refusal):
             return ()
         state = after
     return failures

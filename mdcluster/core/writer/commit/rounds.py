@@ -37,7 +37,7 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.model.reasons import prefixed
+from mdcluster.core.model.reasons import Code, Refusal
 
 TIMER = "round"
 
@@ -80,8 +80,12 @@ class Round:
     on_members: CommitVersion = ZERO_VERSION
 
 
-OnRoundDone = Callable[[Round, str], None]
-"""A round's callback, called once with '' if all participants replied, or else with the reason."""
+OnRoundDone = Callable[[Round, Refusal | None], None]
+"""A round's callback, called once with None if all participants replied, or with the reason."""
+
+
+def prepare_failed(cause: str) -> Refusal:
+    return Refusal(Code.PREPARE_FAILED, cause)
 
 
 class Rounds:
@@ -237,7 +241,7 @@ class Rounds:
             self._env.emit(DropNonces(ev.op))
             return
         if ev.problem:
-            self._end_round(round_, prefixed(f"node {self._env.name}", ev.problem))
+            self._end_round(round_, ev.problem.prefixed(f"node {self._env.name}"))
             return
         nonces = dict(ev.nonces)
         claims = tuple(
@@ -248,7 +252,8 @@ class Rounds:
     def on_erased(self, ev: Erased) -> None:
         round_ = self.rounds.get(ev.op)
         if round_ is not None:
-            self._end_round(round_, ev.problem and f"node {self._env.name}: {ev.problem}")
+            failure = prepare_failed(f"node {self._env.name}: {ev.problem}") if ev.problem else None
+            self._end_round(round_, failure)
 
     def on_prepare_reply(self, sender: Incarnation, msg: PrepareReply) -> None:
         self._record_reply(
@@ -291,7 +296,9 @@ class Rounds:
             if round_.kind is RoundKind.OPEN and {
                 incarnation.node for incarnation in round_.participants
             } == {node}:
-                self._end_round(round_, f"node {self._env.name_of(node)} disconnected")
+                self._end_round(
+                    round_, prepare_failed(f"node {self._env.name_of(node)} disconnected")
+                )
 
     def on_timer(self, op: int) -> None:
         round_ = self.rounds.get(op)
@@ -302,13 +309,13 @@ class Rounds:
             names = (
                 ", ".join(self._env.name_of(x.node) for x in missing) or "the writer's own disks"
             )
-            self._end_round(round_, f"timed out waiting for {names}")
+            self._end_round(round_, prepare_failed(f"timed out waiting for {names}"))
             return
         if round_.message is not None:
             for incarnation in missing:
                 self._send(round_, incarnation, round_.message)
             if not missing:
-                self._end_round(round_, "")
+                self._end_round(round_, None)
                 return
         left_ms = round_.deadline_ms - self._env.now_ms
         round_.resend_ms = doubled(round_.resend_ms, left_ms)
@@ -316,9 +323,9 @@ class Rounds:
 
     def _end_if_complete(self, round_: Round) -> None:
         if round_.participants <= set(round_.replies):
-            self._end_round(round_, "")
+            self._end_round(round_, None)
 
-    def _end_round(self, round_: Round, why: str) -> None:
+    def _end_round(self, round_: Round, why: Refusal | None) -> None:
         del self.rounds[round_.round_id]
         self._env.timers.cancel((TIMER, str(round_.round_id)))
         if round_.kind is RoundKind.READONLY:
@@ -339,7 +346,7 @@ class Rounds:
         """End the array's `OPEN` and `SPLIT` rounds, so that a member failure commits first."""
         for round_ in list(self.rounds.values()):
             if round_.array == array and round_.kind in (RoundKind.OPEN, RoundKind.SPLIT):
-                self._end_round(round_, "interrupted by a member failure")
+                self._end_round(round_, prepare_failed("interrupted by a member failure"))
 
     def _remember_ended(self, op: int, array: ArrayId | None = None) -> None:
         self._abandoned[op] = array

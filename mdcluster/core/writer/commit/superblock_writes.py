@@ -63,7 +63,7 @@ class SuperblockWrites(Part):
             return
         late = self.hooks.former_writers.possibly_writing
         if late and pipeline.entry.state.released:
-            pipeline.stall_reason = self.hooks.former_writers.fence_silent_writers(late)
+            pipeline.stall_reason = self.hooks.former_writers.fence_silent_writers(late) or ""
             return
         has_waited = self._pacer.is_waiting(pipeline.key)
         if not self._pacer.admit(pipeline, len(self.pipelines) - 1):
@@ -148,8 +148,8 @@ class SuperblockWrites(Part):
 
     def _superblock_stall_reason(
         self, pipeline: Pipeline, state: ArrayState, ev: SuperblocksWritten
-    ) -> str:
-        """Return why the superblock writes must be retried before nodes get the commit, or ''."""
+    ) -> str | None:
+        """Return why the superblock writes must be retried before nodes get the commit, or None."""
         former = self.hooks.former_writers
         if busy := [one for _, one in ev.failed if isinstance(one, verdicts.StillClaimed)]:
             return former.fence_silent_writers(former.possibly_writing) or busy[0].message
@@ -170,7 +170,7 @@ class SuperblockWrites(Part):
             return "the writer sees a clone in place of a member"
         self._deputies.pop(state.uuid, None)
         self._previous_runners.pop(state.uuid, None)
-        return ""
+        return None
 
     def _has_live_user(self, state: ArrayState) -> bool:
         """A fenced node acknowledges no write. Waiting for it would only prevent a takeover."""

@@ -89,7 +89,7 @@ class Unblocking(Part):
             assert commit.entry.version >= pipeline.unblocked_version, "commits finish in order"
             pipeline.unblocked_version, self.shared.cached_digest = commit.entry.version, None
             if commit.proposal is not None:
-                self._replies.answer(commit.proposal, ReplyState.DONE, "")
+                self._replies.answer(commit.proposal, ReplyState.DONE)
             self.hooks.on_applied_everywhere(commit.entry)
             if not pipeline.unapplied:
                 pipeline.blocks_writes = False

@@ -16,7 +16,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import StartArray, StopArray
 from mdcluster.core.model.failover import Cause, Failover
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
-from mdcluster.core.model.reasons import ReplyState
+from mdcluster.core.model.reasons import Answer, ReplyState, Waiting
 from mdcluster.core.rules.failover.lifecycle import best_node, is_readonly, join_epoch_of
 from mdcluster.core.writer.commit.commits import Commits
 from mdcluster.core.writer.commit.pipeline import FailoverProposal
@@ -153,21 +153,21 @@ class Placement:
         proposal_id, answer = f"{self._id_prefix}.{self._serial}", partial(self._on_answer, change)
         self._commits.propose(FailoverProposal(proposal_id, change, False, None, on_answer=answer))
 
-    def _on_answer(self, change: StartArray | StopArray, state: ReplyState, text: str) -> None:
+    def _on_answer(self, change: StartArray | StopArray, answer: Answer) -> None:
         assert change.node is not None
         name, timing = self._env.name_of(change.node), self._env.timing
-        if state == ReplyState.WAITING:
+        if isinstance(answer, Waiting):
             self._resume_ms = self._env.now_ms + timing.retry_min_ms
             return
         self._last_change = None
         wake_in(self._env, timing.retry_min_ms)
-        if state == ReplyState.DONE:
+        if answer is ReplyState.DONE:
             self._problems.pop(name, None)
             if isinstance(change, StartArray) and name == self._node:
                 self._activated.add(change.array)
         elif isinstance(change, StartArray):
             self._refused_array = change.array
-            self._pass_over(name, text)
+            self._pass_over(name, answer.text)
         else:
             # udev may have the device open for a moment, so the first retries come quickly.
             self._stop_refusals += 1
@@ -175,7 +175,7 @@ class Placement:
             delay_ms = doubled(timing.retry_min_ms, timing.retry_max_ms, self._stop_refusals)
             self._resume_ms = self._env.now_ms + delay_ms
             if delay_ms == timing.retry_max_ms:
-                self._problems[name] = text
+                self._problems[name] = answer.text
 
     def _pass_over(self, name: str, why: str) -> None:
         delay_ms = doubled(self._env.timing.retry_max_ms, _RETRY_MAX_MS, self._refusal_counts[name])

@@ -365,7 +365,7 @@ class FailoverReconciler:
     def _place(self, failover: Failover) -> Failover:
         for array in failover.arrays:
             if refusal := rules.unfit_array_refusal(array, self._state(array)):
-                return replace(failover, problem=rules.clipped(refusal))
+                return replace(failover, problem=rules.clipped(str(refusal)))
         if self._age_ms(failover) < policy.pause_ms(failover, self._env.timing):
             return failover
         placement, hosts = self._progress_of(failover).placement, self._ready_hosts()

@@ -634,8 +634,8 @@ class SyncJob:
             self._advance()
         self._checkpoint_if_due()  # comes last, so suspended writes do not wait for the journal
 
-    def _record_unreadable(self, event: SyncReached, hi: int) -> str:
-        """Propose newly found unreadable sectors. Return why the window must be redone, or ''."""
+    def _record_unreadable(self, event: SyncReached, hi: int) -> str | None:
+        """Propose newly found unreadable sectors. Return why the window must be redone, or None."""
         new = difference(event.unreadable, self._state.unreadable)
         fitting = ranges_within_limit(self._state, new)
         self.unreadable_list_full = bool(new) and not fitting and event.position_sectors != hi
@@ -643,7 +643,7 @@ class SyncJob:
             self._propose(NoteBadSectors(self.array, fitting, unreadable=True))
             return f"no member can supply sectors {format_ranges(fitting)}"
         if not self.unreadable_list_full:
-            return ""
+            return None
         why = unreadable_limit_problem(union(self._state.unreadable, new))
         return f"no member can supply sectors {format_ranges(new[:1])}, and {why}"
 
@@ -729,11 +729,11 @@ def _members_with_role(state: ArrayState) -> frozenset[DeviceId]:
     return frozenset(m.device for m in state.members if m.role >= 0)
 
 
-def _why_window_failed(event: SyncReached, hi: int) -> str:
+def _why_window_failed(event: SyncReached, hi: int) -> str | None:
     if event.problem:
         return event.problem
     if event.position_sectors != hi:
         return f"copied up to {event.position_sectors} instead of {hi}"
     if event.copied_sectors != event.planned_sectors:
         return f"{event.copied_sectors} sectors copied of {event.planned_sectors} planned"
-    return ""
+    return None

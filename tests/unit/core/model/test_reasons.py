@@ -1,6 +1,5 @@
 """Reason codes of refusals."""
 
-import copy
 import json
 from pathlib import Path
 
@@ -11,29 +10,31 @@ from mdcluster.control.protocol import Reply, ReplyState, decode_daemon_line, en
 from mdcluster.control.verbs import AssembleArgs, Verb, build_request, parse_args
 from mdcluster.core.messages import MESSAGES, PrepareReply
 from mdcluster.core.model import refusal_texts
-from mdcluster.core.model.reasons import Code, Refusal, prefixed
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import RequestError
-from mdcluster.requests.names import replace_uuids_with_paths
+from mdcluster.requests.names import reworded
 from mdcluster.wire.codec import Codec
 
 
 @pytest.mark.parametrize("text", ["leave: the other nodes can use d2", "no writer: no quorum"])
 def test_no_code_is_guessed_from_a_text(text):
     assert refusal_texts.parse_refusal("", text).code == Code.FAILED
-    assert Reply(1, ReplyState.REFUSED, text).code == Code.FAILED
+    line = json.dumps({"id": 1, "state": "refused", "text": text}).encode()
+    assert decode_daemon_line(line).code == Code.FAILED
 
 
 @pytest.mark.parametrize("code", ["conflict", "of_a_later_release"])
 def test_a_reply_carries_its_code_whatever_the_text(code):
     text = "no writer: x; nothing was changed"
-    line = encode(Reply(1, ReplyState.REFUSED, Refusal(code, text)))
+    line = encode(Reply.refusing(1, Refusal(code, text)))
     assert json.loads(line)["code"] == code
     reply = decode_daemon_line(line)
-    assert (reply.code, reply.text, reply.text.hint) == (code, text, refusal_texts.NOTHING_CHANGED)
+    assert (reply.code, reply.text) == (code, text)
+    assert reply.refusal == Refusal(code, "no writer: x", refusal_texts.NOTHING_CHANGED)
 
 
-def test_a_reason_can_be_sent_wherever_text_can():
-    codec, reply = Codec(MESSAGES), PrepareReply(1, 1, Refusal(Code.BUSY, "in use"), (), ())
+def test_the_message_of_a_refusal_can_be_sent_wherever_text_can():
+    codec, reply = Codec(MESSAGES), PrepareReply(1, 1, Refusal(Code.BUSY, "in use").text, (), ())
     assert codec.decode(codec.encode(reply)) == reply
 
 
@@ -43,14 +44,13 @@ def test_every_code_is_documented():
 
 
 def test_only_refusals_have_a_code():
-    assert "code" not in json.loads(encode(Reply(1, ReplyState.DONE)))
-    assert json.loads(encode(Reply(1, ReplyState.REFUSED, "no")))["code"] == "failed"
+    assert [*json.loads(encode(Reply(1, ReplyState.DONE)))] == ["id", "state", "text", "data"]
 
 
 def test_the_code_survives_on_the_way_to_the_client():
-    reason = prefixed("data", Refusal(Code.BUSY, "resyncing", "try later"))
-    arrived = RequestError(replace_uuids_with_paths(copy.deepcopy(reason), (), {}, {})).refusal
-    assert (arrived, arrived.code) == ("data: resyncing; try later", "busy")
+    reason = Refusal(Code.BUSY, "resyncing", "try later").prefixed("data")
+    arrived = RequestError(reworded(reason, str.upper)).refusal
+    assert (str(arrived), arrived.code) == ("DATA: RESYNCING; TRY LATER", "busy")
     assert RequestError("no").refusal.code == "invalid"
 
 

@@ -18,9 +18,10 @@ from mdcluster.core.model.changes import (
 )
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import TOMBSTONES_MAX, ZERO_VERSION, ArrayId, CommitVersion
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.quorum.stable_state import tombstone_version, without_released
 from mdcluster.core.rules.adoption import EVENT_COUNT_MAX, adoption_problem
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.cluster.voters import forget_array
 from mdcluster.core.rules.statecheck import validate
 from tests.unit.members import kit
@@ -42,8 +43,8 @@ def adopted_array() -> ArrayState:
 
 def refusal(state: ArrayState | None, change: ArrayChange, *, force: bool = False) -> str:
     result = apply_change(state, change, others=(), force=force)
-    assert isinstance(result, Refused)
-    return result.why
+    assert isinstance(result, Refusal)
+    return str(result)
 
 
 def test_an_adopted_array_runs_on_all_nodes_that_verified_it() -> None:
@@ -76,15 +77,17 @@ def test_an_adopted_array_runs_on_all_nodes_that_verified_it() -> None:
 )
 def test_adopting_an_invalid_array_is_refused(change: AdoptArray, why: str) -> None:
     assert why in refusal(None, change)
-    assert why in adoption_problem(change, ())
+    assert why in str(adoption_problem(change, ()))
 
 
 def test_names_uuids_and_devices_are_unique() -> None:
     assert "already exists" in refusal(adopted_array(), adopt_change())
     other = replace(adopted_array(), uuid=ArrayId("x"))
-    assert "the name is taken" in adoption_problem(adopt_change(), (other,))
+    assert "the name is taken" in str(adoption_problem(adopt_change(), (other,)))
     other = replace(other, name="y")
-    assert "/dev/a is already a member of array y" in adoption_problem(adopt_change(), (other,))
+    assert "/dev/a is already a member of array y" in str(
+        adoption_problem(adopt_change(), (other,))
+    )
 
 
 def test_an_array_has_as_many_slots_as_its_area() -> None:

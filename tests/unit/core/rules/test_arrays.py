@@ -40,7 +40,8 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.rules.arrays import INVALID_STATE_MESSAGE, Refused, apply_change
+from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.rules.arrays import INVALID_STATE_MESSAGE, apply_change
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
     needs_sync,
@@ -184,8 +185,8 @@ def test_names_uuids_and_devices_are_unique_over_the_cluster() -> None:
 
     def why(made: CreateArray, *others: ArrayState) -> str:
         result = apply_change(None, made, others=others)
-        assert isinstance(result, Refused)
-        return result.why
+        assert isinstance(result, Refusal)
+        return str(result)
 
     fresh = create_change(new_member(C, 0), new_member(D, 1))
     assert isinstance(apply_change(None, fresh, others=(other,)), ArrayState)
@@ -195,11 +196,11 @@ def test_names_uuids_and_devices_are_unique_over_the_cluster() -> None:
     full = [replace(other, uuid=ArrayId(f"x{i}"), name=f"x{i}") for i in range(ARRAYS_MAX)]
     assert f"the limit is {ARRAYS_MAX}" in why(fresh, *full)
     added = apply_change(running_array(), AddMember(ARRAY, new_member(A)), others=(other,))
-    assert isinstance(added, Refused) and "already a member" in added.why
+    assert isinstance(added, Refusal) and "already a member" in str(added)
     two = replace(running_array(), members=running_array().members[:2])
     foreign = replace(other, members=(replace(other.members[0], device=E),))
     taken = apply_change(two, AddMember(ARRAY, new_member(E)), others=(foreign,))
-    assert isinstance(taken, Refused) and "member of array md1" in taken.why
+    assert isinstance(taken, Refusal) and "member of array md1" in str(taken)
 
 
 def test_create_over_an_existing_array_is_refused() -> None:
@@ -1072,15 +1073,15 @@ def test_no_sequence_of_changes_breaks_a_state(
     state = start
     for one in changes:
         result = apply_change(state, one, others=())
-        if isinstance(result, Refused):
-            assert result.why.startswith(state.name) and INVALID_STATE_MESSAGE not in result.why
+        if isinstance(result, Refusal):
+            assert str(result).startswith(state.name) and INVALID_STATE_MESSAGE not in str(result)
             continue
         assert validate(result) == []
         assert result.next_dev_number >= state.next_dev_number
         assert result.last_sync_serial >= state.last_sync_serial
         again = apply_change(result, one, others=())
         if not isinstance(one, BeginSync | AddMember | Checkpoint):
-            assert isinstance(again, Refused) or again is result
+            assert isinstance(again, Refusal) or again is result
         for index in (slot.index for slot in state.slots if slot.dirty):
             ended = isinstance(one, EndSync)
             assert ended or any(s.index == index and s.dirty for s in result.slots)

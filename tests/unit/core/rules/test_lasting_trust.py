@@ -197,7 +197,7 @@ def test_the_repair_after_a_crash_unlists_a_tie_that_it_has_passed():
 def test_a_member_that_stays_trusted_is_not_split_off(steps):
     split = changes.SplitMember(ARRAY, device(1), str(uuid4()), "backup", 1)
     refused = apply_change(after(TRUST, *INTERRUPT, *steps), split, others=(), force=True)
-    assert f"--trust={device(1)}" in refused.why
+    assert f"--trust={device(1)}" in str(refused)
 
 
 @pytest.mark.parametrize("number", [0, 2])

@@ -111,7 +111,7 @@ def test_a_new_array_needs_a_copy_at_each_site(level, sites, words):
     made = replace(
         create_change(), members=members, level=level, raid_disks=len(members), layout=0x102
     )
-    problem = placement_problem(made)
+    problem = str(placement_problem(made) or "")
     assert words in problem and bool(words) == bool(problem)
 
 

@@ -8,7 +8,8 @@ import pytest
 from mdcluster.core.config import NodeConfig
 from mdcluster.core.model import changes as m
 from mdcluster.core.model.ids import CommitVersion, Incarnation
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.timing import Timing
 from mdcluster.core.writer.auto_re_add import BAD_SECTOR_RE_ADD_DELAY_MS, ReAdder
 
@@ -74,7 +75,7 @@ def test_off_without_the_policy():
 )
 def test_a_command_wins_even_over_a_queued_attempt(changes):
     assert ReAddSchedule().seconds_to_next_attempt(state_after(*changes)) is None
-    assert isinstance(state_after(*changes, m.ReAddMember("r", "d1", "", automatic=True)), Refused)
+    assert isinstance(state_after(*changes, m.ReAddMember("r", "d1", "", automatic=True)), Refusal)
     assert not state_after(*changes, m.ReAddMember("r", "d1", "/dev/d1")).member("d1").io_error
 
 

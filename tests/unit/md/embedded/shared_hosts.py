@@ -27,7 +27,8 @@ from mdcluster.core.model.changes import (
     SetPaused,
 )
 from mdcluster.core.model.ids import Incarnation, NodeId
-from mdcluster.core.rules.arrays import Refused, apply_change, is_resyncing_dead_nodes
+from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.rules.arrays import apply_change, is_resyncing_dead_nodes
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
@@ -163,7 +164,7 @@ class Hosts:
         for one in (*self._checkpoint(change), change):
             runners = tuple(host.incarnation for host in self.alive)
             result = apply_change(state, one, others=(), prepared=runners)
-            if isinstance(result, Refused):
+            if isinstance(result, Refusal):
                 return False
             state = result
         if state is before:

@@ -27,7 +27,8 @@ from mdcluster.core.model.changes import (
     StartArray,
     StopArray,
 )
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.geometry import needs_sync, survives_without
 from mdcluster.md.io import threads
 from mdcluster.md.io.faults import Direction, IoPurpose
@@ -178,7 +179,7 @@ class World:
         for _ in range(20):
             change = rng.choice(kinds)()
             after = apply_change(state, change, others=())
-            if after is state or isinstance(after, Refused):
+            if after is state or isinstance(after, Refusal):
                 continue
             if isinstance(change, AddMember):
                 self.disks.fill(change.member.device)

@@ -13,6 +13,7 @@ from mdcluster.control.monitors import Channel, MonitorsData
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import NodeInfo, NodeRole
 from mdcluster.control.verbs import MonitorsArgs, Verb
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.handlers import monitor_reports
 from mdcluster.runtime.calls import MONITORS
 from mdcluster.runtime.remote import RemoteCalls
@@ -51,7 +52,7 @@ class World:
 
     def ask(self, name, args, caller=ROOT):
         if name not in self.daemons:
-            raise RefusedError(Verb.MONITORS, "unknown verb")
+            raise RefusedError(Verb.MONITORS, Refusal(Code.FAILED, "unknown verb"))
         replies = []
         self.runner.run(self.daemons[name].answer(args, ReplySink(1, replies.append, caller)))
         return from_json(MonitorsData, to_json(replies[0].data), "reply")
