@@ -44,7 +44,7 @@ from mdcluster.md.open import OpenedDriver, may_lose_bits, open_driver
 from mdcluster.md.results import DriverError
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE
 from mdcluster.members.disks.member_disks import MemberDisks
-from mdcluster.members.ownership import Ownership
+from mdcluster.members.ownership import OwnerCheck
 from mdcluster.members.sector_backups import SectorBackups
 from mdcluster.mesh.hello import Hello
 from mdcluster.metadata.own_writes import has_writes_in_flight
@@ -88,7 +88,7 @@ class Core:
     history: History
     driver: Driver
     disks: MemberDisks
-    ownership: Ownership
+    ownership: OwnerCheck
     known_arrays: list[ArrayState]  # the arrays in the journal
     inherited_arrays: tuple[ArrayId, ...]  # the arrays that md already ran when this daemon started
     watchdog: Watchdog | NoWatchdog | None = None
@@ -114,7 +114,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     uuid, store, lease_before_ms = _open_state_dir(owned, settings, cleanup)
     watchdog = configured_watchdog(settings.fence.watchdog, settings.timing)
     owned.callback(cleanup.close_watchdog, watchdog, settings.driver.kind)
-    gate, ownership = WriteGate(), Ownership()
+    gate, ownership = WriteGate(), OwnerCheck()
     here_alone = partial(is_only_daemon, settings.paths.lock_dir, uuid)
     opened_driver = open_driver(settings, gate.check, here_alone, ownership.before_write)
     driver, me = opened_driver.driver, Incarnation(uuid, opened_driver.boot_id)

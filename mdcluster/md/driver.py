@@ -34,7 +34,7 @@ from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.md.activity import ActivitySample
 from mdcluster.md.io.counters import IoCounters
 from mdcluster.md.results import ArrayStatus, DriverError, SourceCheck, SyncStep
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 
 
 class BitsOnlyOnTargetsError(DriverError):
@@ -297,7 +297,7 @@ class Driver(Protocol):
         """Record the members that refused the last superblock write, so a recovery spares them."""
 
     async def begin_sync(
-        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: Scrub
+        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: ScrubRun
     ) -> None:
         """Start a sync at `position_sectors`. It copies nothing until `limit_sync`.
 

@@ -25,7 +25,7 @@ class GeometryError(MdclusterError):
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class CopyLocation:
     """The location of one copy of a range of array sectors."""
 
     role: int
@@ -38,7 +38,7 @@ class Piece:  # an array range that is contiguous on each device
 
     lo_sectors: int
     hi_sectors: int
-    copies: tuple[Copy, ...]  # in the order in which md picks a source; by role for raid1
+    copies: tuple[CopyLocation, ...]  # in the order in which md picks a source; by role for raid1
 
     @property
     def length_sectors(self) -> int:
@@ -78,7 +78,7 @@ class Geometry:
     def pieces(self, lo_sectors: int, hi_sectors: int) -> Iterator[Piece]:
         if self.level == 1:
             if lo_sectors < hi_sectors:
-                copies = tuple(Copy(role, lo_sectors) for role in range(self.raid_disks))
+                copies = tuple(CopyLocation(role, lo_sectors) for role in range(self.raid_disks))
                 yield Piece(lo_sectors, hi_sectors, copies)
             return
         grown: Piece | None = None
@@ -95,12 +95,14 @@ class Geometry:
         if grown is not None:
             yield grown
 
-    def _copies_of(self, sector: int) -> tuple[Copy, ...]:
+    def _copies_of(self, sector: int) -> tuple[CopyLocation, ...]:
         chunk, within = divmod(sector, self.chunk_sectors)
         positions = (
             divmod(self.copies * chunk + copy, self.raid_disks) for copy in range(self.copies)
         )
-        return tuple(Copy(role, row * self.chunk_sectors + within) for row, role in positions)
+        return tuple(
+            CopyLocation(role, row * self.chunk_sectors + within) for row, role in positions
+        )
 
     def range_to_suspend(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
         """Return the array sectors that cover the per-device sectors [lo, hi), rounded outward."""

@@ -13,7 +13,7 @@ SaveOverwritten = Callable[[DeviceId, int, bytes], None]
 """Durably saves a member's data from an array sector on. It blocks, and may raise DriverError."""
 
 
-class Scrub:
+class ScrubRun:
     """One sync's policies for differences and blank space, and the differences found so far."""
 
     def __init__(

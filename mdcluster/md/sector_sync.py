@@ -9,7 +9,7 @@ from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules.copies.permits import Permit
 from mdcluster.core.rules.copies.syncs import Loss, permit_after_saving
 from mdcluster.md.salvage import PAGE_SECTORS, failed_ranges, poison, sector_versions
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 from mdcluster.metadata.superblock import SECTOR
 
 FOREIGN_PAGES_MIN: Final = 16
@@ -36,7 +36,7 @@ class SectorSync:
     """The sync of the array sectors `span`. `listed` are the committed unreadable ranges."""
 
     def __init__(
-        self, scrub: Scrub, kind: SyncKind, span: Range, unit_sectors: int, listed: Ranges
+        self, scrub: ScrubRun, kind: SyncKind, span: Range, unit_sectors: int, listed: Ranges
     ) -> None:
         self._scrub, self._rules = scrub, scrub.rules(kind)
         self._span, self._unit_sectors, self._listed = span, unit_sectors, listed

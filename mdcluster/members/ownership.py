@@ -48,7 +48,7 @@ def adopted_elsewhere_message(path: str, owner: str, hint: str = OUTDATED_ARRAY_
     return Refusal(Code.CONFLICT, f"{path} belongs to {owner}, which has adopted it", hint)
 
 
-class Ownership:
+class OwnerCheck:
     def __init__(self) -> None:
         self.cluster_uuid: Callable[[], str | None] = lambda: None
         # Called in the writing thread when `before_write` refuses a write.

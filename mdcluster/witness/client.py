@@ -78,7 +78,7 @@ class _LogBackend(Protocol):
     block_bytes: int  # a torn write can damage every block that it touches
     refuses_late_writes: bool
 
-    def write_piece(self, register: Register, piece: snapshot_log.Piece) -> None:
+    def write_piece(self, register: Register, piece: snapshot_log.AreaPatch) -> None:
         """Durably store `piece`, and `register` no earlier. Call `read` first."""
 
 
@@ -191,7 +191,7 @@ class WitnessClient:
         start_bytes = log.size_bytes - len(data)
         count = register.snapshot_count if start_bytes else register.snapshot_count + 1
         *early, last = (
-            snapshot_log.Piece(
+            snapshot_log.AreaPatch(
                 count % 2, start_bytes + at, data[at : at + snapshot_log.PIECE_MAX_BYTES]
             )
             for at in range(0, len(data), snapshot_log.PIECE_MAX_BYTES)

@@ -152,9 +152,9 @@ class QuorumDisk:
             return device.read(offset, min(register.snapshot_bytes, SNAPSHOT_BYTES))
 
     def write(self, register: Register, snapshot: bytes | None) -> None:
-        self.write_piece(register, log.Piece(register.snapshot_count % 2, 0, snapshot or b""))
+        self.write_piece(register, log.AreaPatch(register.snapshot_count % 2, 0, snapshot or b""))
 
-    def write_piece(self, register: Register, piece: log.Piece) -> None:
+    def write_piece(self, register: Register, piece: log.AreaPatch) -> None:
         node = register.record.node
         if node not in self.slots:
             self.slots[node] = self._take_slot()

@@ -68,7 +68,7 @@ class EtcdWitness:
         values = {} if snapshot is None else {f"snapshots/{register.record.node}": snapshot}
         self._put_register(register, values)
 
-    def write_piece(self, register: Register, piece: log.Piece) -> None:
+    def write_piece(self, register: Register, piece: log.AreaPatch) -> None:
         area = f"logs/{register.record.node}/{piece.area}/"
         name = f"{area}{piece.offset_bytes:08}"
         rest = {"key": self._key(name + "\0"), "range_end": self._key(area + "\x7f")}

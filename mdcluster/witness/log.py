@@ -28,7 +28,7 @@ AGE_MAX_MS: Final = 600_000
 _FRAME_HEADER: Final = struct.Struct("<II")  # the lengths of the payload and of the padding
 
 
-class Piece(NamedTuple):
+class AreaPatch(NamedTuple):
     """Bytes that replace the contents of a node's area from `offset_bytes` on."""
 
     area: int

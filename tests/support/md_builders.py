@@ -8,7 +8,7 @@ from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.kernel.poll_thread import PollThread
 from mdcluster.md.kernel.sync.operation import KernelSync
 from mdcluster.md.kernel.watch.array_watcher import ArrayWatcher
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 from mdcluster.md.thin.map_policy import MapPolicy
 
 
@@ -35,7 +35,7 @@ def make_watcher(array, report_failure, report_bad_sectors=ignore, thread=None):
 
 
 def make_scrub(policy=None, save=None, copies=None):
-    return Scrub(policy, save, copies, MapPolicy(lambda: True))
+    return ScrubRun(policy, save, copies, MapPolicy(lambda: True))
 
 
 def make_kernel_sync(array, kind, position_sectors, check, scrub=None):

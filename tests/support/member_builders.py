@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 from mdcluster.core.model.ids import ZERO_VERSION
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.disks.member_disks import MemberDisks
-from mdcluster.members.ownership import Ownership
+from mdcluster.members.ownership import OwnerCheck
 from mdcluster.runtime.effects.executor import Executor
 from mdcluster.runtime.effects.header_poll import HeaderPoller
 
@@ -22,7 +22,7 @@ def make_member_disks(*args, in_use=dict, **given):
         "is_only_daemon": lambda: True,
         "in_use_by": lambda _: in_use(),
         "member_on": lambda _: None,
-        "ownership": Ownership(),
+        "ownership": OwnerCheck(),
         "version_on_members": lambda _: ZERO_VERSION,
         "md_raises_block_size": False,
         "call_node": None,

@@ -27,14 +27,14 @@ from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules.copies.reads import Demotions
-from mdcluster.md.embedded.bad_sectors import BadSectors
+from mdcluster.md.embedded.bad_sectors import SectorRepairs
 from mdcluster.md.embedded.bitmap import PAGE_BYTES, SlotBitmap
-from mdcluster.md.embedded.members import AttachedMember, BadSectorError, MemberSet
+from mdcluster.md.embedded.members import EmbeddedMember, MemberSet, SectorReadError
 from mdcluster.md.embedded.writes import WriteTracker
 from mdcluster.md.io.buffers import aligned_buffer, as_aligned, pooled_buffer
 from mdcluster.md.io.faults import IoPurpose
 from mdcluster.md.io.queue import IoGroup, IoRequest
-from mdcluster.md.raid import Copy, Geometry, Piece, geometry_of
+from mdcluster.md.raid import CopyLocation, Geometry, Piece, geometry_of
 from mdcluster.md.results import UNREADABLE_SLOT_WARNING, DriverError
 from mdcluster.md.salvage import has_poison, salvage
 from mdcluster.metadata.bitmap import union
@@ -46,7 +46,7 @@ _LOG = logging.getLogger(__name__)
 _PARALLEL_PIECES_MAX = 32
 _TRIM_STEP_SECTORS = 32768  # small, because suspending a range waits for any trim in flight
 _TRIM_CHUNKS_PER_BITMAP_WRITE = 16  # A long trim marks this many chunks dirty at once.
-_SubmitWrite = Callable[[AttachedMember, int, Piece], IoRequest]
+_SubmitWrite = Callable[[EmbeddedMember, int, Piece], IoRequest]
 """A function that starts to write one piece to a member, at the given sector of that member."""
 
 
@@ -64,7 +64,7 @@ class EmbeddedArray:
     """An assembled array. Its I/O methods implement `BlockBackend` and raise OSError."""
 
     def __init__(
-        self, state: ArrayState, members: Iterable[AttachedMember], settings: ArraySettings
+        self, state: ArrayState, members: Iterable[EmbeddedMember], settings: ArraySettings
     ) -> None:
         self.name = state.name
         self.geometry: Geometry = geometry_of(state)
@@ -79,7 +79,9 @@ class EmbeddedArray:
             on_failure=self._block_writes,
             report_rejected_io=settings.report_refusal,
         )
-        self.bad_sectors = BadSectors(self.members, state.unreadable, settings.report_bad_sectors)
+        self.bad_sectors = SectorRepairs(
+            self.members, state.unreadable, settings.report_bad_sectors
+        )
         self.reads_pinned = state.resync_sectors is not None or any(
             slot.dirty for slot in state.slots
         )
@@ -148,7 +150,7 @@ class EmbeddedArray:
         lo, hi = self._to_sector_range(offset_bytes, len(data))
         buffer = as_aligned(data)
 
-        def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
+        def submit(member: EmbeddedMember, at: int, piece: Piece) -> IoRequest:
             first, end = piece.lo_sectors - lo, piece.hi_sectors - lo
             part = buffer[first * SECTOR : end * SECTOR]
             return member.io.start_write(at, part, durable=fua)
@@ -171,7 +173,7 @@ class EmbeddedArray:
         """Trim the range in parts, stopping once `wanted()` says that the client is gone."""
         lo, end = self._to_sector_range(offset_bytes, length_bytes)
 
-        def submit(member: AttachedMember, at: int, piece: Piece) -> IoRequest:
+        def submit(member: EmbeddedMember, at: int, piece: Piece) -> IoRequest:
             return member.io.start_punch(at, piece.length_sectors)
 
         while lo < end and all(m.io.can_punch_holes for m in self.members if not m.failed):
@@ -267,7 +269,7 @@ class EmbeddedArray:
                 raise OSError(errno.EIO, f"array {self.name}: {text}")
         return all(done) and {copy.role for _, copy in members} == {c.role for c in piece.copies}
 
-    async def _write_succeeded(self, member: AttachedMember, write: IoRequest, what: str) -> bool:
+    async def _write_succeeded(self, member: EmbeddedMember, write: IoRequest, what: str) -> bool:
         try:
             await self.members.await_io_or_fail_member(member, write.future, what)
         except OSError:
@@ -277,7 +279,7 @@ class EmbeddedArray:
     async def _flush_members(self) -> bool:
         """Flush, and return whether any role missed it. Raise OSError if a whole mirror set did."""
 
-        async def flush(member: AttachedMember) -> bool:
+        async def flush(member: EmbeddedMember) -> bool:
             if member.failed:
                 return False
             try:
@@ -295,7 +297,7 @@ class EmbeddedArray:
         self._require_good_copy("flush", members, done)
         return self.members.has_vacant_role or not all(done)
 
-    def _require_good_copy(self, what: str, tried: list[AttachedMember], done: list[bool]) -> None:
+    def _require_good_copy(self, what: str, tried: list[EmbeddedMember], done: list[bool]) -> None:
         good = {m.role for m, ok in zip(tried, done, strict=True) if ok and m.readable}
         if any(group.isdisjoint(good) for group in self.geometry.mirror_sets):
             raise OSError(errno.EIO, f"array {self.name}: the {what} failed on every good member")
@@ -319,7 +321,7 @@ class EmbeddedArray:
             listed = listed if listed and self.bad_sectors.may_have_poison(piece) else ()
             try:
                 await self.members.read(member, member.sector_of(copy), buffer)
-            except BadSectorError:
+            except SectorReadError:
                 damaged += 1
                 self.bad_sectors.note_read_error(piece)
             except OSError:
@@ -354,7 +356,7 @@ class EmbeddedArray:
 
     def choose_read_source(
         self, piece: Piece, tried: set[DeviceId] | None = None, *, first: bool = False
-    ) -> tuple[AttachedMember, Copy] | None:
+    ) -> tuple[EmbeddedMember, CopyLocation] | None:
         """Pick a mirror to read. Pinned reads get the best in-sync member, `first` the first."""
         good = [
             (m, copy)
@@ -388,7 +390,7 @@ class EmbeddedArray:
         """Whether no failed read is being retried. The kernel's md retries them in its thread."""
         return not self._read_retries_in_flight
 
-    async def attach(self, member: AttachedMember) -> None:
+    async def attach(self, member: EmbeddedMember) -> None:
         """Attach a member. If it has a role, it gets this node's bitmap and all later writes."""
         entry = member.entry
         if entry.device in self.members:
@@ -443,7 +445,7 @@ class EmbeddedArray:
             self.geometry = self.members.geometry = shape
         self.visible_sectors = visible_sectors
 
-    def _check_size(self, member: AttachedMember, shape: Geometry) -> None:
+    def _check_size(self, member: EmbeddedMember, shape: Geometry) -> None:
         entry, io = member.entry, member.io
         need = (entry.data_offset_sectors + shape.size_sectors) * SECTOR
         if entry.data_offset_sectors < 0 or io.size_bytes < need:
@@ -451,7 +453,7 @@ class EmbeddedArray:
                 f"array {self.name}: {io.path} has {io.size_bytes} bytes, the array needs {need}"
             )
 
-    def check_member(self, member: AttachedMember) -> None:
+    def check_member(self, member: EmbeddedMember) -> None:
         entry, io = member.entry, member.io
         self._check_size(member, self.geometry)
         if io.align_bytes > self.align_bytes:
@@ -506,7 +508,7 @@ class EmbeddedArray:
         done = await asyncio.gather(*(self._write_succeeded(m, one, what) for m, one in writes))
         self._require_good_copy("bitmap write", members, done)
 
-    async def copy_bitmap_to(self, member: AttachedMember) -> bool:
+    async def copy_bitmap_to(self, member: EmbeddedMember) -> bool:
         """Write this node's bitmap to one member only, since a last copy may refuse writes."""
         at = self.slot_offset_sectors
         async with self.bitmap.frozen() as bits:

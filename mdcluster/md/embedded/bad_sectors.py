@@ -5,7 +5,7 @@ from contextlib import nullcontext, suppress
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.ranges import Ranges
-from mdcluster.md.embedded.members import AttachedMember, BadSectorError, MemberSet
+from mdcluster.md.embedded.members import EmbeddedMember, MemberSet, SectorReadError
 from mdcluster.md.io.buffers import aligned_buffer
 from mdcluster.md.io.faults import IoPurpose
 from mdcluster.md.raid import Piece
@@ -17,7 +17,7 @@ REPORT_INTERVAL_MS = 60_000
 """The time between reports of one bad sector, so that repeated reads do not each start a repair."""
 
 
-class BadSectors:
+class SectorRepairs:
     def __init__(
         self, members: MemberSet, unreadable: Ranges, request_repair: Callable[[Ranges], None]
     ) -> None:
@@ -50,7 +50,7 @@ class BadSectors:
 
     async def read_copies(
         self, piece: Piece, unit_sectors: int, purpose: IoPurpose
-    ) -> list[tuple[AttachedMember, int, bytes]]:
+    ) -> list[tuple[EmbeddedMember, int, bytes]]:
         """Return (member, sector, data) per in-sync copy. Bad sectors read as poison.
         If a whole member fails, a sync gets OSError, and an application gets the other copies."""
         found = []
@@ -65,14 +65,14 @@ class BadSectors:
         return found
 
     async def read_copy(
-        self, member: AttachedMember, at: int, span: tuple[int, int], unit: int, purpose: IoPurpose
+        self, member: EmbeddedMember, at: int, span: tuple[int, int], unit: int, purpose: IoPurpose
     ) -> bytes:
         """Read `span`. Failed reads are slow, so locate bad sectors by page, then by block."""
         lo, hi = span
         buffer = aligned_buffer((hi - lo) * SECTOR)
         try:
             await self._members.read(member, at, buffer, purpose)
-        except BadSectorError:
+        except SectorReadError:
             if hi - lo <= unit:
                 return PartialRead.all_poison(lo, hi)
         else:

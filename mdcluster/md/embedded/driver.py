@@ -26,7 +26,7 @@ from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.driver import BitsOnlyOnTargetsError, Listener
 from mdcluster.md.embedded.array import ArraySettings, EmbeddedArray
-from mdcluster.md.embedded.members import AttachedMember
+from mdcluster.md.embedded.members import EmbeddedMember
 from mdcluster.md.embedded.nbd.protocol import NbdError
 from mdcluster.md.embedded.nbd.server import NbdServer
 from mdcluster.md.embedded.no_kernel import WithoutKernel
@@ -43,7 +43,7 @@ from mdcluster.md.results import (
     SourceCheck,
     SyncStep,
 )
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 from mdcluster.write_gate import GateCheck
 
 STOP_DRAIN_TIMEOUT_S: Final = 1.0
@@ -150,7 +150,7 @@ class EmbeddedDriver(WithoutKernel):
             raise DriverError(f"array {state.name} is already assembled")
         socket = self._socket_of(state)
         read_only = read_only or slot_offset_sectors < 0
-        members: list[AttachedMember] = []
+        members: list[EmbeddedMember] = []
         try:
             geometry_of(state)
             for entry in state.writable:
@@ -175,18 +175,18 @@ class EmbeddedDriver(WithoutKernel):
         return socket
 
     async def _open_member(
-        self, entry: Member, path: str, read_only: bool, beside: Iterable[AttachedMember] = ()
-    ) -> AttachedMember:
+        self, entry: Member, path: str, read_only: bool, beside: Iterable[EmbeddedMember] = ()
+    ) -> EmbeddedMember:
         io = await MemberIo.open(path, self._io_settings, read_only=read_only)
         used = [*beside, *(m for r in self._arrays.values() for m in r.array.members)]
         for other in used:
             if other.io.identity == io.identity:
                 await io.close()
                 raise DriverError(f"{path} is already in use as {other.io.path}")
-        return AttachedMember(entry, io, in_sync=entry.state is MemberState.IN_SYNC)
+        return EmbeddedMember(entry, io, in_sync=entry.state is MemberState.IN_SYNC)
 
     def _build_array(
-        self, state: ArrayState, members: list[AttachedMember], slot: int, read_only: bool
+        self, state: ArrayState, members: list[EmbeddedMember], slot: int, read_only: bool
     ) -> EmbeddedArray:
         def report(device: DeviceId, why: str) -> None:
             for listener in list(self._listeners):
@@ -438,7 +438,7 @@ class EmbeddedDriver(WithoutKernel):
         self._find_foreign_write = find_foreign_write
 
     async def begin_sync(
-        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: Scrub
+        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: ScrubRun
     ) -> None:
         """Start a sync. Raise DriverError if read-only, already syncing or recovery is due."""
         assembled_array, target = self._get_array(array), self._writable_array(array)
@@ -538,7 +538,7 @@ class EmbeddedDriver(WithoutKernel):
         return target
 
 
-async def _close_members(members: Iterable[AttachedMember]) -> None:
+async def _close_members(members: Iterable[EmbeddedMember]) -> None:
     await asyncio.gather(*(member.io.close() for member in members))
 
 

@@ -16,7 +16,7 @@ from mdcluster.md.io.buffers import aligned_buffer
 from mdcluster.md.io.faults import IoPurpose
 from mdcluster.md.io.member import ALIGN_MAX_BYTES, MemberIo
 from mdcluster.md.io.queue import RequestTimeoutError
-from mdcluster.md.raid import Copy, Geometry
+from mdcluster.md.raid import CopyLocation, Geometry
 from mdcluster.md.results import DriverError, MemberLostError, MemberStatus
 from mdcluster.md.salvage import MEDIUM_ERRORS
 from mdcluster.metadata.superblock import SECTOR
@@ -32,12 +32,12 @@ _PER_REQUEST_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENODATA, errno.E
 """Errors that concern one request, not the whole disk, and that every node would get."""
 
 
-class BadSectorError(OSError):
+class SectorReadError(OSError):
     """A read failed on a member that is otherwise healthy."""
 
 
 @dataclass(eq=False, slots=True)
-class AttachedMember:
+class EmbeddedMember:
     entry: MemberEntry
     io: MemberIo
     in_sync: bool
@@ -58,7 +58,7 @@ class AttachedMember:
     def readable(self) -> bool:
         return self.in_sync and not self.failed
 
-    def sector_of(self, copy: Copy) -> int:
+    def sector_of(self, copy: CopyLocation) -> int:
         return self.entry.data_offset_sectors + copy.offset_sectors
 
 
@@ -73,7 +73,7 @@ class MemberSet:
         self,
         name: str,
         geometry: Geometry,
-        members: Iterable[AttachedMember],
+        members: Iterable[EmbeddedMember],
         writes: WriteTracker,
         *,
         report_failure: Callable[[DeviceId, str], None],
@@ -90,16 +90,16 @@ class MemberSet:
         self._report_failure = report_failure
         self._on_failure = on_failure
 
-    def __iter__(self) -> Iterator[AttachedMember]:
+    def __iter__(self) -> Iterator[EmbeddedMember]:
         return iter(list(self._members.values()))
 
     def __contains__(self, device: DeviceId) -> bool:
         return device in self._members
 
-    def attach(self, member: AttachedMember) -> None:
+    def attach(self, member: EmbeddedMember) -> None:
         self._members[member.entry.device] = member
 
-    def detach(self, member: AttachedMember) -> None:
+    def detach(self, member: EmbeddedMember) -> None:
         """Detach a member. `wait_for_writes` still waits for its outstanding writes."""
         member.failed = True  # A write in flight must not count this member as written.
         del self._members[member.entry.device]
@@ -112,7 +112,7 @@ class MemberSet:
             await io.wait_for_writes()
 
     async def read(
-        self, member: AttachedMember, at: int, into: memoryview, purpose: IoPurpose = IoPurpose.DATA
+        self, member: EmbeddedMember, at: int, into: memoryview, purpose: IoPurpose = IoPurpose.DATA
     ) -> None:
         """Read from a member. A bad sector raises BadSectorError. Other errors fail the member."""
         reading = member.io.start_read(at, into, purpose).future
@@ -120,7 +120,7 @@ class MemberSet:
         await self.await_io_or_fail_member(member, reading, f"read of sector {at}", (span, purpose))
 
     async def _tolerate_bad_sector(
-        self, member: AttachedMember, span: Range, purpose: IoPurpose
+        self, member: EmbeddedMember, span: Range, purpose: IoPurpose
     ) -> bool:
         try:
             await member.io.read(0, aligned_buffer(ALIGN_MAX_BYTES), purpose)
@@ -146,7 +146,7 @@ class MemberSet:
 
     async def await_io_or_fail_member(
         self,
-        member: AttachedMember,
+        member: EmbeddedMember,
         access: Awaitable[_T],
         what: str,
         reads: tuple[Range, IoPurpose] | None = None,
@@ -171,7 +171,7 @@ class MemberSet:
                 and error.errno in MEDIUM_ERRORS
                 and await self._tolerate_bad_sector(member, *reads)
             ):
-                raise BadSectorError(errno.EIO, why, member.io.path) from error
+                raise SectorReadError(errno.EIO, why, member.io.path) from error
             if error.errno in _PER_REQUEST_ERRNOS and self.is_last_good(member):
                 if boottime_ms() >= self._next_rejection_report_ms:
                     self._next_rejection_report_ms = boottime_ms() + REJECTED_IO_REPORT_INTERVAL_MS
@@ -180,7 +180,7 @@ class MemberSet:
                 self.note_error(member, why)
             raise
 
-    def members_in_role(self, role: int) -> list[AttachedMember]:
+    def members_in_role(self, role: int) -> list[EmbeddedMember]:
         """Return the working members in this role. There are two during a replacement."""
         return [m for m in self._members.values() if m.role == role and not m.failed]
 
@@ -207,7 +207,7 @@ class MemberSet:
         return not roles.issuperset(range(self.geometry.raid_disks))
 
     @property
-    def recovering(self) -> list[AttachedMember]:
+    def recovering(self) -> list[EmbeddedMember]:
         members = self._members.values()
         return [m for m in members if m.role >= 0 and not m.in_sync and not m.failed]
 
@@ -220,14 +220,14 @@ class MemberSet:
     def writes_in_flight(self) -> int:
         return sum(m.io.writes_in_flight for m in self._members.values() if not m.faulty)
 
-    def is_last_good(self, member: AttachedMember) -> bool:
+    def is_last_good(self, member: EmbeddedMember) -> bool:
         """Whether the member holds the only readable copy of some data."""
         good = {m.role for m in self._members.values() if m.readable and m is not member}
         return member.readable and any(
             member.role in group and group.isdisjoint(good) for group in self.geometry.mirror_sets
         )
 
-    def note_error(self, member: AttachedMember, why: str) -> None:
+    def note_error(self, member: EmbeddedMember, why: str) -> None:
         """Report a failed access. Unless the member is a last copy, drop it and block writes."""
         if member.failed:
             return
@@ -241,7 +241,7 @@ class MemberSet:
             _LOG.warning("array %s: %s failed: %s%s", self.name, member.io.path, why, kept)
             self._report_failure(member.entry.device, why)
 
-    def _stop_using(self, member: AttachedMember) -> None:
+    def _stop_using(self, member: EmbeddedMember) -> None:
         member.failed = True
         member.io.shut_down()
         if member.role >= 0:
@@ -300,7 +300,7 @@ class MemberSet:
         member.in_sync = True
         member.entry = replace(member.entry, state=MemberState.IN_SYNC)
 
-    def get(self, device: DeviceId) -> AttachedMember:
+    def get(self, device: DeviceId) -> EmbeddedMember:
         member = self._members.get(device)
         if member is None:
             raise DriverError(f"array {self.name}: device {device} is not attached on this node")

@@ -21,16 +21,16 @@ from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.ranges import Ranges, difference, union
 from mdcluster.core.rules.copies.permits import Permit
 from mdcluster.md.embedded.array import EmbeddedArray
-from mdcluster.md.embedded.members import AttachedMember, BadSectorError
+from mdcluster.md.embedded.members import EmbeddedMember, SectorReadError
 from mdcluster.md.io.buffers import aligned_buffer, as_aligned, pooled_buffer
 from mdcluster.md.io.faults import IoPurpose
 from mdcluster.md.io.member import MemberIo
-from mdcluster.md.raid import Copy, Piece, differing_sectors
+from mdcluster.md.raid import CopyLocation, Piece, differing_sectors
 from mdcluster.md.results import DriverError, SyncStep
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 from mdcluster.md.sector_sync import SectorSync
 from mdcluster.md.thin.blank import BlankFinder
-from mdcluster.md.thin.survey import Survey
+from mdcluster.md.thin.survey import MapSurvey
 from mdcluster.md.thin.zeroes import has_gaps, parts_to_write
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.write_gate import GateCheck
@@ -50,7 +50,7 @@ class SyncCopier:
         position_sectors: int,
         gate_check: GateCheck,
         find_foreign_write: Callable[[Collection[DeviceId]], Awaitable[str | None]] | None,
-        scrub: Scrub,
+        scrub: ScrubRun,
     ) -> None:
         self.scrub = scrub
         self._find_foreign_write = find_foreign_write
@@ -69,7 +69,7 @@ class SyncCopier:
         self._mismatched_sectors = 0
         self._unreadable_ranges: Ranges = ()
         self._blank_finder = BlankFinder(array.name, array.geometry, self.scrub.maps)
-        self._surveys: dict[AttachedMember, Survey] = {}
+        self._surveys: dict[EmbeddedMember, MapSurvey] = {}
         array.resyncing = kind in BITMAP_SYNC_KINDS
 
     async def copy_up_to(self, hi_sectors: int) -> SyncStep:
@@ -212,7 +212,7 @@ class SyncCopier:
     async def _sync_piece(self, piece: Piece, buffer: memoryview) -> None:
         span = piece.lo_sectors, piece.hi_sectors
         if not self._array.bad_sectors.may_have_poison(piece):
-            with suppress(BadSectorError):
+            with suppress(SectorReadError):
                 if self.kind in SCRUB_KINDS:
                     if await self._copies_are_equal(piece):
                         return
@@ -228,7 +228,7 @@ class SyncCopier:
         self._source(piece)  # raises DriverError if no member is in sync
         span, bad_sectors = (lo, piece.hi_sectors), array.bad_sectors
         sync = SectorSync(self.scrub, self.kind, span, unit, bad_sectors.unreadable)
-        targets: list[tuple[AttachedMember, int, bytes | None]] = []
+        targets: list[tuple[EmbeddedMember, int, bytes | None]] = []
         try:
             sources = await bad_sectors.read_copies(piece, unit, IoPurpose.COPY)
             for copy in piece.copies:
@@ -263,10 +263,10 @@ class SyncCopier:
         await _gather_all(self._update(member, at, data, permit) for member, at in targets)
 
     async def _update(
-        self, member: AttachedMember, at: int, data: memoryview, permit: Permit
+        self, member: EmbeddedMember, at: int, data: memoryview, permit: Permit
     ) -> None:
         """Write `data`, except for the zeroes that a thin member already has."""
-        parts, unit_bytes = [slice(0, len(data))], self._surveys.get(member, Survey()).unit_bytes
+        parts, unit_bytes = [slice(0, len(data))], self._surveys.get(member, MapSurvey()).unit_bytes
         if has_gaps(unit_bytes, data):
             with suppress(OSError):  # The write repairs a bad sector, or fails the member.
                 old = await member.io.read(at, pooled_buffer(len(data)), IoPurpose.COPY)
@@ -289,12 +289,12 @@ class SyncCopier:
                     raise DriverError(f"array {self._array.name}: {why}")
                 self._last_passed_source_check = self._source_checks_started
 
-    def _best_copy(self, piece: Piece) -> tuple[AttachedMember, Copy] | None:
+    def _best_copy(self, piece: Piece) -> tuple[EmbeddedMember, CopyLocation] | None:
         in_role, rank = self._array.members.members_in_role, self.scrub.rules(self.kind).rank
         good = [(m, copy) for copy in piece.copies for m in in_role(copy.role) if m.readable]
         return min(good, key=lambda one: rank(one[0].entry), default=None)
 
-    def _source(self, piece: Piece) -> tuple[AttachedMember, int]:
+    def _source(self, piece: Piece) -> tuple[EmbeddedMember, int]:
         found = self._best_copy(piece)
         if found is None:
             raise DriverError(
@@ -304,7 +304,7 @@ class SyncCopier:
         self._sources.add(found[0].entry.device)
         return found[0], found[0].sector_of(found[1])
 
-    def _targets(self, piece: Piece) -> list[tuple[AttachedMember, int]]:
+    def _targets(self, piece: Piece) -> list[tuple[EmbeddedMember, int]]:
         """Return (member, member sector) for each copy to write, or to compare with the source."""
         source = self._best_copy(piece)
         targets = []
@@ -320,19 +320,19 @@ class SyncCopier:
         return targets
 
     async def _read(
-        self, member: AttachedMember, at: int, piece: Piece, into: memoryview | None = None
+        self, member: EmbeddedMember, at: int, piece: Piece, into: memoryview | None = None
     ) -> memoryview:
         length_bytes = piece.length_sectors * SECTOR
         buffer = aligned_buffer(length_bytes) if into is None else into[:length_bytes]
         try:
             await self._array.members.read(member, at, buffer, IoPurpose.COPY)
-        except BadSectorError:
+        except SectorReadError:
             raise
         except OSError as error:
             raise self._fail_member(member, f"read of sector {at}", error) from error
         return buffer
 
-    async def _write(self, member: AttachedMember, at: int, data: memoryview, _: Permit) -> None:
+    async def _write(self, member: EmbeddedMember, at: int, data: memoryview, _: Permit) -> None:
         self._written_members.add(member.io)
         try:
             await member.io.write(at, data, IoPurpose.COPY, check=self._gate_check)
@@ -342,7 +342,7 @@ class SyncCopier:
     async def _flush(self) -> None:
         targets = [m for m in self._array.members if m.role >= 0 and not m.failed]
 
-        async def flush(member: AttachedMember) -> None:
+        async def flush(member: EmbeddedMember) -> None:
             try:
                 await member.io.flush(IoPurpose.COPY)
             except OSError as error:
@@ -352,7 +352,7 @@ class SyncCopier:
         self._refuse_if_failure_pending()
         self._refuse_if_stopped()  # Adding a member stops the sync, as that member lacks this data.
 
-    def _fail_member(self, member: AttachedMember, what: str, error: OSError) -> DriverError:
+    def _fail_member(self, member: EmbeddedMember, what: str, error: OSError) -> DriverError:
         why = f"{what}: {error.strerror or error}"
         self._array.members.note_error(member, why)
         return DriverError(f"array {self._array.name}: {member.io.path}: {why}")

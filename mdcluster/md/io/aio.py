@@ -28,7 +28,7 @@ _syscall.restype = _Long
 _syscall.argtypes = [_Long] * 6
 
 
-class Transfer(NamedTuple):
+class AioTransfer(NamedTuple):
     fd: int
     is_write: bool
     offset_bytes: int
@@ -54,7 +54,7 @@ class Context:
         )
         self._events = ctypes.create_string_buffer(BATCH_MAX * _EVENT.size)
 
-    def run(self, transfers: Sequence[Transfer]) -> Iterator[list[tuple[int, int]]]:
+    def run(self, transfers: Sequence[AioTransfer]) -> Iterator[list[tuple[int, int]]]:
         """Submit the transfers, and yield (index, byte count or -errno) pairs as they complete.
 
         The caller must exhaust the iterator. Transfers that the kernel rejected yield no result.

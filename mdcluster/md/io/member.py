@@ -22,13 +22,13 @@ from functools import cached_property, partial
 from typing import Any, Final
 
 from mdcluster.host.blockdev import DiskIdentity
-from mdcluster.md.io.aio import Transfer
+from mdcluster.md.io.aio import AioTransfer
 from mdcluster.md.io.buffers import aligned_buffer
 from mdcluster.md.io.counters import IoCounters
 from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose
 from mdcluster.md.io.queue import IoQueue, IoRequest
 from mdcluster.md.results import DriverError
-from mdcluster.md.thin.survey import Query, Survey, survey_member
+from mdcluster.md.thin.survey import MapSurvey, Query, survey_member
 from mdcluster.metadata.superblock import SECTOR
 
 ALIGN_MAX_BYTES: Final = 4096
@@ -138,16 +138,16 @@ class MemberIo:
         ).future
         self.size_bytes = max(self.size_bytes, size_bytes)
 
-    async def survey(self, data_offset_sectors: int, query: Query | None) -> Survey:
-        def survey() -> Survey:
+    async def survey(self, data_offset_sectors: int, query: Query | None) -> MapSurvey:
+        def survey() -> MapSurvey:
             if self.identity[0]:
                 _check_image_file(self._fd, self.size_bytes, self.path)
             return survey_member(self._fd, data_offset_sectors, query)
 
         try:
-            found: Survey = await self._queue.submit(IoRequest(survey)).future
+            found: MapSurvey = await self._queue.submit(IoRequest(survey)).future
         except OSError:
-            return Survey()  # The copy will show whether the member has failed.
+            return MapSurvey()  # The copy will show whether the member has failed.
         return found
 
     def check_no_timed_out_writes(self) -> None:
@@ -169,7 +169,7 @@ class MemberIo:
     ) -> IoRequest:
         request = IoRequest(self._read, offset_sectors, into, purpose)
         if self._may_use_aio(into, purpose):
-            request.transfer = Transfer(self._fd, False, offset_sectors * SECTOR, into)
+            request.transfer = AioTransfer(self._fd, False, offset_sectors * SECTOR, into)
         return self._queue.submit(request)
 
     def _may_use_aio(self, buffer: memoryview, purpose: IoPurpose) -> bool:
@@ -214,7 +214,7 @@ class MemberIo:
         request = IoRequest(self._write, offset_sectors, data, purpose, durable, check)
         request.is_write, request.is_resync_write = True, purpose is IoPurpose.COPY
         if not durable and check is None and self._may_use_aio(data, purpose):
-            request.transfer = Transfer(self._fd, True, offset_sectors * SECTOR, data)
+            request.transfer = AioTransfer(self._fd, True, offset_sectors * SECTOR, data)
         return self._queue.submit(request)
 
     def _write(

@@ -40,7 +40,9 @@ class IoRequest:
     future: "asyncio.Future[Any]"  # gets the outcome, or RequestTimeoutError at the deadline
     started_s: float
     ended_s = 0.0
-    transfer: aio.Transfer | None = None  # this request in AIO form, or None if it cannot use AIO
+    transfer: aio.AioTransfer | None = (
+        None  # this request in AIO form, or None if it cannot use AIO
+    )
 
     def __init__(self, call: Callable[..., Any], *arguments: Any) -> None:
         self.call = call

@@ -15,7 +15,7 @@ from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.md.raid import Geometry
 from mdcluster.md.results import DriverError
 from mdcluster.md.thin.map_policy import MapPolicy
-from mdcluster.md.thin.survey import Query, Survey
+from mdcluster.md.thin.survey import MapSurvey, Query
 
 log = logging.getLogger(__name__)
 
@@ -49,7 +49,7 @@ class BlankFinder:
         return query if self._maps.is_trusted and (is_leap or self._maps.is_worth_asking) else None
 
     def narrow(
-        self, extents: Sequence[Range], hi_sectors: int, surveys: Collection[Survey]
+        self, extents: Sequence[Range], hi_sectors: int, surveys: Collection[MapSurvey]
     ) -> tuple[Ranges, BlankSpace]:
         """Return `extents` without the blank space, which the members' `surveys` show as
         unallocated on all of them, and a report of that space. The sync's window ends at

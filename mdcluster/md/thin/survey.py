@@ -36,7 +36,7 @@ _Extents = list[tuple[int, bool]]
 """Adjacent extents of the data area: the end of each, and whether it is unmapped."""
 
 
-class Survey(NamedTuple):
+class MapSurvey(NamedTuple):
     unit_bytes: int = 0  # the amount that the storage allocates at a time; 0 if it is not thin
     mapped: Ranges | None = None  # None if the storage cannot tell, or was not asked
     unmapped_to_sectors: int = 0  # the end of the unmapped space at the start of `Query.ahead`
@@ -53,7 +53,7 @@ class Query(NamedTuple):
     spans: Ranges
     ahead: Range
 
-    def after(self, survey: Survey) -> "Query | None":
+    def after(self, survey: MapSurvey) -> "Query | None":
         """Return the query for the next member, reduced to the space that `survey` found unmapped.
 
         Return None if none of the queried space can still be unmapped on all members.
@@ -73,10 +73,10 @@ def thin_storage(status: os.stat_result) -> luns.ThinLun | None:
     return luns.find_thin_lun(os.major(status.st_rdev), os.minor(status.st_rdev))
 
 
-def survey_member(fd: int, data_offset_sectors: int, query: Query | None) -> Survey:
+def survey_member(fd: int, data_offset_sectors: int, query: Query | None) -> MapSurvey:
     """Ask an open member's storage which of the queried space is mapped.
     Without a query, find only its allocation unit. This call blocks."""
-    found, lun = Survey(), None
+    found, lun = MapSurvey(), None
     with suppress(OSError):
         lun = thin_storage(status := os.fstat(fd))
         if lun and query and stat.S_ISREG(status.st_mode):
@@ -101,22 +101,22 @@ class _Search:
         self._asked_at = 0
         self._cost_s = 0.0
 
-    def run(self, query: Query) -> Survey:
-        found = Survey()
+    def run(self, query: Query) -> MapSurvey:
+        found = MapSurvey()
         with suppress(OSError):
             found = self._search(query)
         return found._replace(cost_s=self._cost_s)
 
-    def _search(self, query: Query) -> Survey:
+    def _search(self, query: Query) -> MapSurvey:
         os.fdatasync(self._fd)  # The storage may map a cached write only when it stores it.
         reading_s = total_sectors(query.spans) / READ_SECTORS_PER_S
         limit_s = min(max(reading_s, SEARCH_MIN_S), SEARCH_MAX_S)
         mapped = union(one for span in query.spans for one in self._mapped(span, limit_s))
         for at in self._sampled_data(difference(query.spans, mapped)):
             os.fdatasync(self._fd)  # A write may have come since, so the storage is asked again.
-            return Survey(is_wrong=self._ask(at)[0][1])
+            return MapSurvey(is_wrong=self._ask(at)[0][1])
         ahead = self._mapped(query.ahead, min(self._cost_s, limit_s) + LOOK_AHEAD_S)
-        return Survey(0, mapped, next((lo for lo, _ in ahead), query.ahead[1]))
+        return MapSurvey(0, mapped, next((lo for lo, _ in ahead), query.ahead[1]))
 
     def _mapped(self, span: Range, limit_s: float) -> Iterator[Range]:
         at, hi = span

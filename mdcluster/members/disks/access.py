@@ -35,7 +35,7 @@ from mdcluster.members.discovery.disks import stable_name
 from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.foreign_writes import ExpectedMetadata, judge_metadata
 from mdcluster.members.forks import ForkDetector
-from mdcluster.members.ownership import Ownership, other_cluster
+from mdcluster.members.ownership import OwnerCheck, other_cluster
 from mdcluster.members.records import read_last_commit
 from mdcluster.members.superblocks import require_uuid
 from mdcluster.scheduling.workers import IoTimeoutError, Workers
@@ -54,7 +54,7 @@ class DiskAccess:
     workers: Workers
     registry: DeviceRegistry
     forks: ForkDetector
-    ownership: Ownership
+    ownership: OwnerCheck
     entries: Callable[[], Mapping[str, Entry]]
     in_use_by: Callable[[ArrayId], Mapping[DeviceId, DiskIdentity]]
     member_on: Callable[[DiskIdentity], DeviceId | None]

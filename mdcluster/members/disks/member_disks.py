@@ -37,7 +37,7 @@ from mdcluster.members.disks.writing import MemberWriter
 from mdcluster.members.foreign_writes import ExpectedMetadata, expected_metadata
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.leave_records import LeaveRecordStore
-from mdcluster.members.ownership import Ownership
+from mdcluster.members.ownership import OwnerCheck
 from mdcluster.scheduling.workers import Workers
 from mdcluster.write_gate import WriteGate
 
@@ -65,7 +65,7 @@ class MemberDisks:
         is_only_daemon: Callable[[], bool],
         in_use_by: Callable[[ArrayId], Mapping[DeviceId, DiskIdentity]],
         member_on: Callable[[DiskIdentity], DeviceId | None],
-        ownership: Ownership,
+        ownership: OwnerCheck,
         version_on_members: Callable[[ArrayId], CommitVersion],
         md_raises_block_size: bool,
         call_node: CallNode | None,

@@ -26,7 +26,7 @@ from mdcluster.members.foreign_writes import (
     judge_metadata,
     read_superblock_and_headers,
 )
-from mdcluster.members.ownership import Ownership
+from mdcluster.members.ownership import OwnerCheck
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.runtime.effects.poll_schedule import PollSchedule
 from mdcluster.runtime.health_samples import HealthSampler
@@ -68,7 +68,7 @@ class _PolledMember(NamedTuple):
 class HeaderPoller:
     def __init__(
         self,
-        ownership: Ownership,
+        ownership: OwnerCheck,
         driver: Driver,
         registry: DeviceRegistry,
         deadline_ms: int,

@@ -39,7 +39,7 @@ class _ArrayWork:
 
 
 @dataclass(frozen=True, slots=True)
-class Cause:
+class WorkOrigin:
     """The effect that some work is for."""
 
     array: ArrayId | None
@@ -52,29 +52,31 @@ class Priorities:
         self._states: dict[tuple[type, ArrayId], ArrayState] = {}  # as last written and applied
         self._suspended: set[ArrayId] = set()  # A commit may end these arrays' suspended range.
 
-    def cause_of(self, effect: effects.Effect) -> Cause:
+    def cause_of(self, effect: effects.Effect) -> WorkOrigin:
         if isinstance(effect, effects.Apply | effects.WriteSuperblocks):
             state = effect.entry.state
             if not isinstance(state, ArrayState):
-                return Cause(None, Urgency.START)
+                return WorkOrigin(None, Urgency.START)
             before = self._states.pop((type(effect), state.uuid), None)
             before = before or self._states.get((effects.Apply, state.uuid))
             if not state.released:
                 self._states[type(effect), state.uuid] = state
             if state.uuid in self._suspended:
-                return Cause(state.uuid, Urgency.WRITES)
-            return Cause(state.uuid, urgency_of_commit(before, state))
+                return WorkOrigin(state.uuid, Urgency.WRITES)
+            return WorkOrigin(state.uuid, urgency_of_commit(before, state))
         if isinstance(effect, effects.AllowReads) and not effect.until_ms:
-            return Cause(None, Urgency.LEASE)  # A spectator serves stale reads until this has run.
+            return WorkOrigin(
+                None, Urgency.LEASE
+            )  # A spectator serves stale reads until this has run.
         array: ArrayId | None = getattr(effect, "array", None)
         if isinstance(effect, effects.SetSuspendedRange | effects.LeaveArray):
             self._suspended.discard(effect.array)
         if isinstance(effect, effects.SetSuspendedRange) and effect.lo_sectors < effect.hi_sectors:
             self._suspended.add(effect.array)
         if isinstance(effect, _HOLDING_WRITES):
-            return Cause(array, Urgency.WRITES)
+            return WorkOrigin(array, Urgency.WRITES)
         is_repair = isinstance(effect, _PREPARING_SYNC) or self._is_re_add(effect)
-        return Cause(array, Urgency.REPAIR if is_repair else Urgency.START)
+        return WorkOrigin(array, Urgency.REPAIR if is_repair else Urgency.START)
 
     def _is_re_add(self, effect: effects.Effect) -> bool:
         if isinstance(effect, effects.WriteNonces):
@@ -86,7 +88,7 @@ class Priorities:
         state = self._states.get((effects.Apply, effect.array))
         return state is not None and any(map(state.member, devices))
 
-    def begin(self, cause: Cause) -> tuple[Priority, Callable[[], None]]:
+    def begin(self, cause: WorkOrigin) -> tuple[Priority, Callable[[], None]]:
         """Note queued work. Return its priority, and a function to call when it has ended."""
         array, urgency = cause.array, cause.urgency
         if array is None:

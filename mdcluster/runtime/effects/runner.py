@@ -14,7 +14,7 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.reasons import Refusal
 from mdcluster.md.driver import Driver
 from mdcluster.runtime.effects.array_records import EXPECTED_ERRORS, ArrayRecords, error_text
-from mdcluster.runtime.effects.priorities import Cause, Priorities
+from mdcluster.runtime.effects.priorities import Priorities, WorkOrigin
 from mdcluster.runtime.effects.work_queues import Work, WorkQueues
 from mdcluster.runtime.interfaces import Applier
 from mdcluster.scheduling.scheduler import Urgency, current_priority
@@ -26,7 +26,7 @@ EventCallback = Callable[[events.Event], None]
 EffectT = TypeVar("EffectT")
 Handlers = dict[type[effects.Effect], Callable[[Any], None]]
 
-_cause: ContextVar[Cause] = ContextVar("cause", default=Cause(None, Urgency.START))  # noqa: B039
+_cause: ContextVar[WorkOrigin] = ContextVar("cause", default=WorkOrigin(None, Urgency.START))  # noqa: B039
 
 RETRY_MIN_S = 0.05
 RETRY_MAX_S = 2.0

@@ -12,7 +12,7 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.rules.copies.records import Copies
 from mdcluster.md import results as md
 from mdcluster.md.driver import BitsOnlyOnTargetsError, Driver
-from mdcluster.md.scrub import SaveOverwritten, Scrub
+from mdcluster.md.scrub import SaveOverwritten, ScrubRun
 from mdcluster.md.thin.map_policy import MapPolicy
 from mdcluster.members.disks.blank_slots import is_slot_blank
 from mdcluster.members.disks.member_disks import MemberDisks
@@ -89,7 +89,7 @@ class SyncEffects:
         try:
             copies = Copies(self._disks.access.state(effect.array))
             maps = self._maps.setdefault(effect.array, MapPolicy(self._may_skip_blank))
-            scrub = Scrub(effect.repair, self._saver_for_repair(effect.array), copies, maps)
+            scrub = ScrubRun(effect.repair, self._saver_for_repair(effect.array), copies, maps)
             await self._driver.begin_sync(effect.array, effect.kind, effect.position_sectors, scrub)
         except EXPECTED_ERRORS as error:
             log.error("array %s: cannot start the resync: %s", effect.array, error_text(error))

@@ -48,7 +48,7 @@ from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.io import aio, member
 from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose
 from mdcluster.md.results import ArrayBusyError, DriverError, HungError
-from mdcluster.md.thin.survey import Survey, survey_member
+from mdcluster.md.thin.survey import MapSurvey, survey_member
 from mdcluster.members.discovery import registry
 from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.metadata import device
@@ -263,7 +263,7 @@ def scan_candidates(patterns: Any, hints: Any = (), skip: Any = ()) -> tuple[str
 
 
 def survey_if_thin(*arguments):
-    return survey_member(*arguments) if (RECORDER.directory / "thin").exists() else Survey()
+    return survey_member(*arguments) if (RECORDER.directory / "thin").exists() else MapSurvey()
 
 
 _OPEN = device.open_direct

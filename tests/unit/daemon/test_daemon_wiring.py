@@ -24,7 +24,7 @@ from functools import cache, partial, reduce
 
 from mdcluster.daemon import startup
 from mdcluster.members.disks.member_disks import MemberDisks
-from mdcluster.members.ownership import Ownership
+from mdcluster.members.ownership import OwnerCheck
 from mdcluster.runtime.effects.header_poll import HeaderPoller
 from tests.support.assembled_daemon import DRIVERS, assembled_daemon, daemon_source
 
@@ -51,7 +51,7 @@ PASSED_WHERE_NEEDED = {
         MemberIo.start_write.check MemberIo.write.check""",
     "only some decisions have read the disks": "Copies.evidence",
     "the request for an agent's metadata has no secrets": "run_bounded.redact",
-    "some callers poll for the result": "Survey.on_complete Probe.on_done",
+    "some callers poll for the result": "Survey.on_complete ReadProbe.on_done",
     "most calls have the urgency of their task": "Workers.urgency",
     "a verb that changes nothing has no dry run": "VerbHandlers.dry_run",
     "it changes only a report or its frequency": "HealthAssessment.paths PeriodicCheck.period_ms",
@@ -246,7 +246,7 @@ async def test_each_permissive_default_is_replaced_or_has_a_reason(tmp_path):
 
 async def test_a_used_default_and_a_dropped_hook_are_found(tmp_path, monkeypatch):
     monkeypatch.setattr(startup, "MemberDisks", partial(MemberDisks, now_s=lambda: 1))
-    monkeypatch.setattr(startup, "HeaderPoller", lambda _, *args: HeaderPoller(Ownership(), *args))
+    monkeypatch.setattr(startup, "HeaderPoller", lambda _, *args: HeaderPoller(OwnerCheck(), *args))
     used = {str(one): x for one, x in (await defaults_used(tmp_path / "d", "kernel")).items()}
     assert used["Runtime.clock_ms"] and not used["MemberDisks.now_s"]
-    assert used["Ownership.on_write_refused"] and not used["Runtime.on_commit"]
+    assert used["OwnerCheck.on_write_refused"] and not used["Runtime.on_commit"]

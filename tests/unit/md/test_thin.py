@@ -20,7 +20,7 @@ from mdcluster.md.results import DriverError
 from mdcluster.md.thin import luns, map_policy, survey
 from mdcluster.md.thin.blank import BlankFinder
 from mdcluster.md.thin.map_policy import MapPolicy
-from mdcluster.md.thin.survey import Query, Survey, survey_member
+from mdcluster.md.thin.survey import MapSurvey, Query, survey_member
 from mdcluster.md.thin.zeroes import parts_to_write
 from mdcluster.status import write_caches
 from mdcluster.write_gate import WriteGateClosedError
@@ -146,12 +146,12 @@ async def test_a_slow_map_is_asked_once(lab, clock, monkeypatch, sync, queries):
 def test_a_slow_map_is_asked_again_after_a_pause_or_if_it_saves_time(clock):
     size = 1 << 34
     finder = BlankFinder("data", Geometry(1, 2, 0, size), MapPolicy(lambda: True))
-    finder.narrow([(0, MIB)], MIB, [Survey(BLOCK, cost_s=2)])
+    finder.narrow([(0, MIB)], MIB, [MapSurvey(BLOCK, cost_s=2)])
     assert not finder.query([(MIB, 2 * MIB)], 2 * MIB)
     clock.now_s += 40
     for window in (MIB, 2 * MIB), (2 * MIB, size // 2), (size // 2, size):
         assert finder.query([window], window[1])
-        finder.narrow([window], window[1], [Survey(BLOCK, (), size // 2, cost_s=2)])
+        finder.narrow([window], window[1], [MapSurvey(BLOCK, (), size // 2, cost_s=2)])
 
 
 @both_drivers
@@ -171,7 +171,7 @@ def test_a_write_during_the_survey_does_not_discredit_the_map(tmp_path, monkeypa
     with (tmp_path / "image").open("w+b") as file:
         file.write(b"x")
         file.truncate(SIZE * SECTOR)
-        assert survey_member(file.fileno(), 0, Query(((0, MIB),), (MIB, SIZE))) == Survey(BLOCK)
+        assert survey_member(file.fileno(), 0, Query(((0, MIB),), (MIB, SIZE))) == MapSurvey(BLOCK)
 
 
 def test_the_setting_switches_all_queries_off():
@@ -209,11 +209,11 @@ def test_a_huge_window_is_abandoned_if_the_storage_stops_answering():
     size = 1 << 34
     finder, blank = (
         BlankFinder("data", Geometry(1, 2, 0, size), MapPolicy(lambda: True)),
-        Survey(BLOCK, (), size),
+        MapSurvey(BLOCK, (), size),
     )
     assert finder.narrow([(0, MIB)], MIB, [blank, blank]) == ((), (MIB, size))
     with pytest.raises(DriverError):
-        finder.narrow([(MIB, size)], size, [blank, Survey(BLOCK)])
+        finder.narrow([(MIB, size)], size, [blank, MapSurvey(BLOCK)])
 
 
 @pytest.mark.parametrize(

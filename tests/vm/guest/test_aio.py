@@ -28,7 +28,7 @@ from mdcluster.md.io import aio
 from mdcluster.md.io.buffers import as_aligned
 lock = ProcessLock.acquire(Path(sys.argv[1]), {INCARNATION!r})
 fd, data = os.open(sys.argv[2], os.O_RDWR | os.O_DIRECT), as_aligned(b"x" * 4096)
-transfers = [aio.Transfer(fd, True, at, data) for at in (0, {DATA_OFFSET_SECTORS * 512})]
+transfers = [aio.AioTransfer(fd, True, at, data) for at in (0, {DATA_OFFSET_SECTORS * 512})]
 for _ in aio.Context().run(transfers):
     print(flush=True)
 """

@@ -27,7 +27,7 @@ from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePhase
 from mdcluster.md.kernel.linux.sysfs import SYS
 from mdcluster.md.kernel.sync.operation import next_dirty
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 from mdcluster.scheduling.workers import IoTimeoutError
 from mdcluster.write_gate import GateCheck
 
@@ -229,7 +229,7 @@ class KernelDriver:
         """Do nothing: md reads and writes in one step, so only the check before a window runs."""
 
     async def begin_sync(
-        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: Scrub
+        self, array: ArrayId, kind: SyncKind, position_sectors: int, scrub: ScrubRun
     ) -> None:
         if kind in SCRUB_KINDS:  # Stale bad blocks cannot be removed during the hours that follow.
             await self.add_gates(array)

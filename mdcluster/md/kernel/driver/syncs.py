@@ -15,7 +15,7 @@ from mdcluster.md.kernel.driver.calls import Calls, log
 from mdcluster.md.kernel.sync.operation import KernelSync
 from mdcluster.md.kernel.sync.position import is_rewind_due, rewind
 from mdcluster.md.kernel.sync.thin_copy import has_thin_target
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 from mdcluster.scheduling.workers import IoTimeoutError
 from mdcluster.write_gate import GateCheck
 
@@ -70,7 +70,7 @@ class Syncs:
         await self._calls.run(merge)
 
     async def begin(
-        self, kind: SyncKind, position_sectors: int, scrub: Scrub, check: GateCheck
+        self, kind: SyncKind, position_sectors: int, scrub: ScrubRun, check: GateCheck
     ) -> None:
         array = self._writable_array()
         if self.current is not None:

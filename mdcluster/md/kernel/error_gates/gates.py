@@ -19,7 +19,7 @@ from mdcluster.host.blockdev import ERROR_GATE_PREFIX
 from mdcluster.host.programs import run_program, system_program
 from mdcluster.md.kernel.error_gates import probes
 from mdcluster.md.kernel.error_gates.device import REMOVE_WAIT_S, GateDevice
-from mdcluster.md.kernel.error_gates.probes import WAITING_GATES, Probe
+from mdcluster.md.kernel.error_gates.probes import WAITING_GATES, ReadProbe
 from mdcluster.md.kernel.error_gates.read_errors import ReadErrorPasses
 from mdcluster.md.kernel.error_gates.redirect import Redirect, shared_reachability
 from mdcluster.md.kernel.error_gates.state import (
@@ -95,7 +95,7 @@ class ErrorGate:
         self._park_path_failed = False  # Read-ahead has made the gate queue its I/O again.
         self._next_repark_ms = 0
         self._probe = self._new_own_probe()
-        self._other_probes: dict[Disk, Probe] = {}
+        self._other_probes: dict[Disk, ReadProbe] = {}
         self._lock = threading.Lock()  # guards `state` and dm messages; never held across I/O
         self._dm_change_lock = threading.Lock()
         self._routine = Routine(self._step)
@@ -376,14 +376,14 @@ class ErrorGate:
             return PROBE_INTERVAL_S
         return probes.pause_ms(self.state, others, len(WAITING_GATES), now_ms) / 1000
 
-    def _new_own_probe(self) -> Probe:
+    def _new_own_probe(self) -> ReadProbe:
         retry_ms = self.state.policy.retry_ms
-        return Probe(lambda: is_reachable(self.probed_disk), retry_ms, self._on_probe_done)
+        return ReadProbe(lambda: is_reachable(self.probed_disk), retry_ms, self._on_probe_done)
 
     def _poll(self, disk: Disk) -> Reachability:
         if disk not in self._other_probes:
             read = partial(is_reachable, disk)
-            self._other_probes[disk] = Probe(read, self.state.policy.retry_ms)
+            self._other_probes[disk] = ReadProbe(read, self.state.policy.retry_ms)
         return self._other_probes[disk].poll()
 
     def _on_probe_done(self) -> None:

@@ -43,7 +43,7 @@ def can_read(path: str, number: tuple[int, int]) -> bool:
         os.close(fd)
 
 
-class Probe:
+class ReadProbe:
     """A background test of whether a disk can be read, with one request at a time."""
 
     def __init__(

@@ -21,7 +21,7 @@ from mdcluster.md.salvage import (
     PAGE_SECTORS,
     PartialRead,
 )
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 from mdcluster.md.sector_sync import SectorPlan, SectorSync
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import MetadataError
@@ -48,7 +48,7 @@ def copy_range(
     check: Callable[[], None],
     kind: SyncKind,
     known_unreadable: Ranges,
-    scrub: Scrub,
+    scrub: ScrubRun,
 ) -> tuple[int, int, Ranges]:
     """Copy the array sectors `span` durably from the best in-sync copy to the other copies.
 

@@ -35,7 +35,7 @@ from mdcluster.md.kernel.selftest.fixtures import (
 )
 from mdcluster.md.kernel.sync.operation import KernelSync
 from mdcluster.md.results import ArrayBusyError, DriverError
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 from mdcluster.md.thin.map_policy import MapPolicy
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata.bitmap_slot import strip_header
@@ -55,7 +55,7 @@ FAILING_OFFSETS: Final = range(0, FAILING_WRITE_COUNT * CHUNK_BYTES, CHUNK_BYTES
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class CheckOutcome:
     """The result of one check. `passed` is None if the check was skipped."""
 
     check: str
@@ -67,7 +67,7 @@ class Outcome:
         return f"{word:8}{self.check}: {self.detail}"
 
 
-class HungOutcome(Outcome):
+class HungOutcome(CheckOutcome):
     """The result of a check that never returned. md is stuck, so no further check can run."""
 
 
@@ -75,16 +75,18 @@ class UnexpectedBehaviourError(DriverError):
     """md does not behave as the driver requires."""
 
 
-def self_test() -> Iterator[Outcome]:
+def self_test() -> Iterator[CheckOutcome]:
     if why := _missing_prerequisite():
-        yield Outcome("ground", False, why)
+        yield CheckOutcome("ground", False, why)
         return
     for name, check, injects_errors in CHECKS:
         if injects_errors and not is_installed("dmsetup"):
-            yield Outcome(name, None, "dmsetup is not installed, so disk errors cannot be injected")
+            yield CheckOutcome(
+                name, None, "dmsetup is not installed, so disk errors cannot be injected"
+            )
             continue
         if check is gate_holds_errors and not has_multipath():
-            yield Outcome(name, None, "this kernel has no dm-multipath; members get no gates")
+            yield CheckOutcome(name, None, "this kernel has no dm-multipath; members get no gates")
             continue
         outcome = _run_with_timeout(name, check, breakable=is_installed("dmsetup"))
         yield outcome
@@ -92,12 +94,12 @@ def self_test() -> Iterator[Outcome]:
             return
 
 
-def as_json(outcomes: Iterable[Outcome]) -> str:
+def as_json(outcomes: Iterable[CheckOutcome]) -> str:
     kernel = os.uname().release
     return json.dumps({"kernel": kernel, "checks": [asdict(o) for o in outcomes]}, indent=2)
 
 
-def passed(outcomes: Iterable[Outcome]) -> bool:
+def passed(outcomes: Iterable[CheckOutcome]) -> bool:
     results = [outcome.passed for outcome in outcomes]
     return False not in results and True in results
 
@@ -118,17 +120,17 @@ def _missing_prerequisite() -> str | None:
 Check = Callable[["TrialArray"], str]
 
 
-def _run_with_timeout(name: str, check: Check, *, breakable: bool) -> Outcome:
+def _run_with_timeout(name: str, check: Check, *, breakable: bool) -> CheckOutcome:
     """Run a check in a thread with a time limit, since a faulty kernel may never return."""
     late = f"md did not respond within {CHECK_LIMIT_S:g} s; restart this host"
-    found: list[Outcome] = [HungOutcome(name, False, late)]
+    found: list[CheckOutcome] = [HungOutcome(name, False, late)]
 
     def work() -> None:
         try:
             with _trial_array(breakable=breakable, gated=check is gate_holds_errors) as array:
-                found[0] = Outcome(name, True, check(array))
+                found[0] = CheckOutcome(name, True, check(array))
         except (DriverError, OSError) as error:
-            found[0] = Outcome(name, False, str(error))
+            found[0] = CheckOutcome(name, False, str(error))
 
     # The outcome is stored early, so that it counts even if the array's removal then hangs.
     start_call(work).wait(CHECK_LIMIT_S)
@@ -295,7 +297,7 @@ def marked_chunks_are_copied(trial_array: TrialArray) -> str:
     on_disk = [list(raw.extents(bits, 4096)) for bits in slots]
     if not all({c for lo, hi in found for c in range(lo, hi)} >= set(chunks) for found in on_disk):
         raise UnexpectedBehaviourError(f"bitmap_set_bits {chunks} is not on the members: {on_disk}")
-    scrub = Scrub(None, None, None, MapPolicy(lambda: True))
+    scrub = ScrubRun(None, None, None, MapPolicy(lambda: True))
     sync = KernelSync(array, SyncKind.RESYNC, 0, lambda: None, scrub, is_crash_repair=False)
     sync.start()
     sync.copy_up_to(SIZE_SECTORS)

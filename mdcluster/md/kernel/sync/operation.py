@@ -59,7 +59,7 @@ from mdcluster.md.kernel.linux.flush_all import flush_all
 from mdcluster.md.kernel.parts.userspace_copy import MemberIoError, copy_range, is_readable
 from mdcluster.md.kernel.sync.thin_copy import ThinCopier, has_thin_target
 from mdcluster.md.results import DriverError, SyncStep
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 from mdcluster.write_gate import GateCheck
 
 _log = logging.getLogger(__name__)
@@ -91,7 +91,7 @@ class KernelSync:
         kind: SyncKind,
         position_sectors: int,
         check_write_gate: GateCheck,
-        scrub: Scrub,
+        scrub: ScrubRun,
         *,
         is_crash_repair: bool,
     ) -> None:

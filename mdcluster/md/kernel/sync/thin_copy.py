@@ -27,10 +27,10 @@ from mdcluster.md.kernel.parts.userspace_copy import (
     split_pieces,
 )
 from mdcluster.md.raid import Piece
-from mdcluster.md.scrub import Scrub
+from mdcluster.md.scrub import ScrubRun
 from mdcluster.md.thin import luns
 from mdcluster.md.thin.blank import BlankFinder
-from mdcluster.md.thin.survey import Survey, survey_member
+from mdcluster.md.thin.survey import MapSurvey, survey_member
 from mdcluster.md.thin.zeroes import has_gaps, parts_to_write
 from mdcluster.metadata.device import open_direct, open_without_udev
 from mdcluster.metadata.own_writes import write_in_flight
@@ -64,13 +64,13 @@ class ThinCopier:
     `check` runs before each write, and raises an exception to prevent that write."""
 
     def __init__(
-        self, array: KernelArray, kind: SyncKind, check: Callable[[], None], scrub: Scrub
+        self, array: KernelArray, kind: SyncKind, check: Callable[[], None], scrub: ScrubRun
     ) -> None:
         self._array, self._kind, self._check, self._scrub = array, kind, check, scrub
         self._rules = scrub.rules(kind)
         self._finder = BlankFinder(array.md.name, array.md.geometry, scrub.maps)
         self._fds: dict[AttachedMember, int] = {}
-        self._surveys: dict[AttachedMember, Survey] = {}
+        self._surveys: dict[AttachedMember, MapSurvey] = {}
         self._salvage_lock = threading.Lock()
         self._unreadable: Ranges = ()
 

@@ -55,7 +55,7 @@ def test_a_disk_that_returns_wakes_all_waiting_gates(monkeypatch):
     routines = [Mock() for _ in range(20)]
     for routine in routines:
         waiting.note(routine, is_waiting=True)
-    probe = probes.Probe(Mock(side_effect=[True, False, False, True, False, True]), RETRY_MS)
+    probe = probes.ReadProbe(Mock(side_effect=[True, False, False, True, False, True]), RETRY_MS)
     woken = []
     for _ in range(6):
         probe._read()
@@ -65,7 +65,7 @@ def test_a_disk_that_returns_wakes_all_waiting_gates(monkeypatch):
 
 def test_a_probe_that_is_only_queued_proves_nothing(monkeypatch):
     monkeypatch.setattr(probes, "Routine", Mock())
-    probe = probes.Probe(lambda: False, RETRY_MS)
+    probe = probes.ReadProbe(lambda: False, RETRY_MS)
     probe.poll()
     assert not probe.has_looked_since(1)
     probe._read()

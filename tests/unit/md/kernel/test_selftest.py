@@ -5,14 +5,14 @@ import json
 import pytest
 
 from mdcluster.md.kernel.selftest import checks
-from mdcluster.md.kernel.selftest.checks import Outcome, as_json, passed
+from mdcluster.md.kernel.selftest.checks import CheckOutcome, as_json, passed
 from mdcluster.md.kernel.selftest.fixtures import Fault, trial_state
 from mdcluster.md.raid import geometry_of
 from mdcluster.md.results import DriverError
 
-GOOD = Outcome("holds hold", True, "12 ms")
-BAD = Outcome("frozen stays frozen", False, "md has begun a resync")
-UNKNOWN = Outcome("failed writes wait", None, "dmsetup is not installed")
+GOOD = CheckOutcome("holds hold", True, "12 ms")
+BAD = CheckOutcome("frozen stays frozen", False, "md has begun a resync")
+UNKNOWN = CheckOutcome("failed writes wait", None, "dmsetup is not installed")
 
 
 def test_one_line_a_check() -> None:
@@ -41,14 +41,14 @@ def test_json_names_the_kernel() -> None:
         ([], False),
     ],
 )
-def test_skipped_checks_alone_do_not_pass(outcomes: list[Outcome], good: bool) -> None:
+def test_skipped_checks_alone_do_not_pass(outcomes: list[CheckOutcome], good: bool) -> None:
     assert passed(outcomes) is good
 
 
 def test_a_check_that_hangs_is_the_last(monkeypatch: pytest.MonkeyPatch) -> None:
     tried = []
 
-    def in_time(name: str, check: checks.Check, *, breakable: bool) -> Outcome:
+    def in_time(name: str, check: checks.Check, *, breakable: bool) -> CheckOutcome:
         tried.append(name)
         return checks.HungOutcome(name, False, "any words")
 
@@ -66,7 +66,7 @@ def test_a_check_that_fails_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
     outcome = checks._run_with_timeout(
         "holds hold", checks.suspended_range_blocks_writes, breakable=False
     )
-    assert outcome == Outcome("holds hold", False, "losetup: no free loop device")
+    assert outcome == CheckOutcome("holds hold", False, "losetup: no free loop device")
 
 
 def test_trial_arrays_have_a_geometry() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from mdcluster.core import effects
 from mdcluster.core.model.changes import DeviceClaim, FailMember
-from mdcluster.runtime.effects.priorities import Cause, Priorities, urgency_of_commit
+from mdcluster.runtime.effects.priorities import Priorities, WorkOrigin, urgency_of_commit
 from mdcluster.runtime.effects.runner import Runner
 from mdcluster.scheduling.scheduler import Urgency, current_priority
 from tests.unit.members import kit
@@ -70,7 +70,7 @@ def test_a_failure_is_urgent_both_when_it_is_written_and_when_it_is_applied():
     priorities = Priorities()
     priorities.cause_of(effects.Apply(entry(HEALTHY)))
     for kind in (effects.WriteSuperblocks, effects.Apply):
-        assert priorities.cause_of(kind(entry(DEGRADED))) == Cause(ARRAY, Urgency.WRITES)
+        assert priorities.cause_of(kind(entry(DEGRADED))) == WorkOrigin(ARRAY, Urgency.WRITES)
 
 
 @pytest.mark.parametrize("end", [effects.SetSuspendedRange(ARRAY, 0, 0), effects.LeaveArray(ARRAY)])
