@@ -26,7 +26,7 @@ class IoPurpose(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class DiskAccess:
+class PendingIo:
     """A pending system call. Sectors count from the start of the member, and are 0 for a flush."""
 
     path: str
@@ -36,7 +36,7 @@ class DiskAccess:
     hi_sectors: int = 0
 
 
-FaultAction = Callable[[DiskAccess], None]
+FaultAction = Callable[[PendingIo], None]
 """A hook that runs in an I/O thread before an access. It may block, or raise OSError."""
 
 
@@ -51,7 +51,7 @@ class Rule:
     action: FaultAction
     hits: int = field(default=0)
 
-    def matches(self, access: DiskAccess) -> bool:
+    def matches(self, access: PendingIo) -> bool:
         if access.path != self.path or self.times_left == 0:
             return False
         return self.direction in (None, access.direction) and self.purpose in (None, access.purpose)
@@ -64,7 +64,7 @@ class FaultInjector:
         self._lock = threading.Lock()
         self._rules: list[Rule] = []
 
-    def run_rules(self, access: DiskAccess) -> None:
+    def run_rules(self, access: PendingIo) -> None:
         with self._lock:
             due = [rule for rule in self._rules if rule.matches(access)]
             for rule in due:
@@ -97,7 +97,7 @@ class FaultInjector:
         error: int = errno.EIO,
     ) -> Rule:
 
-        def refuse(access: DiskAccess) -> None:
+        def refuse(access: PendingIo) -> None:
             raise OSError(error, f"{os.strerror(error)} (injected)", access.path)
 
         return self.add_hook(path, refuse, direction=direction, purpose=purpose, times=times)

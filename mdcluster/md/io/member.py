@@ -25,7 +25,7 @@ from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.md.io.aio import AioTransfer
 from mdcluster.md.io.buffers import aligned_buffer
 from mdcluster.md.io.counters import IoCounters
-from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose
+from mdcluster.md.io.faults import Direction, FaultInjector, IoPurpose, PendingIo
 from mdcluster.md.io.queue import IoQueue, IoRequest
 from mdcluster.md.results import DriverError
 from mdcluster.md.thin.survey import MapSurvey, Query, survey_member
@@ -289,7 +289,7 @@ class MemberIo:
     ) -> None:
         injector = self._settings.faults
         if injector is not None:
-            injector.run_rules(DiskAccess(self.path, direction, purpose, offset, offset + length))
+            injector.run_rules(PendingIo(self.path, direction, purpose, offset, offset + length))
 
     def _check_before_io(
         self, direction: Direction, purpose: IoPurpose, offset_sectors: int, length_bytes: int
@@ -332,7 +332,7 @@ def _close(fd: int) -> "asyncio.Future[None]":
 
 def _open(path: str, read_only: bool, settings: IoSettings) -> _OpenedDevice:
     if settings.faults is not None:
-        settings.faults.run_rules(DiskAccess(path, Direction.READ, IoPurpose.DATA))
+        settings.faults.run_rules(PendingIo(path, Direction.READ, IoPurpose.DATA))
     opened = _open_unlocked(path, read_only)
     try:
         return replace(opened, lock_fd=_lock_exclusive(path, settings.is_only_daemon))

@@ -46,7 +46,7 @@ from mdcluster.daemon import main, startup
 from mdcluster.md import open as opening
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.io import aio, member
-from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose
+from mdcluster.md.io.faults import Direction, FaultInjector, IoPurpose, PendingIo
 from mdcluster.md.results import ArrayBusyError, DriverError, HungError
 from mdcluster.md.thin.survey import MapSurvey, survey_member
 from mdcluster.members.discovery import registry
@@ -153,7 +153,7 @@ class TracedGate(WriteGate):
 class TracedFaults(FaultInjector):
     """A hook before each member access. For a sync write, it runs after the write gate's check."""
 
-    def run_rules(self, access: DiskAccess) -> None:
+    def run_rules(self, access: PendingIo) -> None:
         super().run_rules(access)
         name = os.path.basename(access.path)
         if RECORDER.injects_eio(name):

@@ -9,7 +9,7 @@ import pytest
 
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.embedded.driver import EmbeddedDriver
-from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose, Rule
+from mdcluster.md.io.faults import Direction, FaultInjector, IoPurpose, PendingIo, Rule
 from tests.support.md_builders import make_embedded_driver
 from tests.unit.md.driver_lab import DriverLab
 from tests.unit.md.driver_suite import (
@@ -36,7 +36,7 @@ class Freeze:
         self.reached = threading.Event()
         self._thawed = threading.Event()
 
-    def __call__(self, access: DiskAccess) -> None:
+    def __call__(self, access: PendingIo) -> None:
         self.reached.set()
         self._thawed.wait()
 
@@ -116,7 +116,7 @@ class EmbeddedLab(DriverLab[EmbeddedDriver]):
     def add_hook(
         self,
         device: DeviceId,
-        action: Callable[[DiskAccess], None],
+        action: Callable[[PendingIo], None],
         direction: Direction | None = None,
         purpose: IoPurpose | None = None,
         times: int | None = None,

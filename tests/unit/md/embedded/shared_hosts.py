@@ -34,7 +34,7 @@ from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
 from mdcluster.core.writer.sync.job import SyncJob
 from mdcluster.core.writer.sync.windows import resume_point
-from mdcluster.md.io.faults import Direction, DiskAccess, FaultInjector, IoPurpose
+from mdcluster.md.io.faults import Direction, FaultInjector, IoPurpose, PendingIo
 from mdcluster.md.plan import Step, no_hook, plan, run_steps
 from mdcluster.md.results import DriverError
 from tests.support.md_builders import make_embedded_driver, make_scrub
@@ -367,7 +367,7 @@ class Hosts:
             await other.driver.pin_reads(ARRAY, True)
 
     def _fail_writes(self, host: Host, chance: float, purpose: IoPurpose | None = None) -> None:
-        def refuse(_: DiskAccess) -> None:
+        def refuse(_: PendingIo) -> None:
             if self.rng.random() < chance:
                 raise OSError(errno.EIO, "power cut")
 

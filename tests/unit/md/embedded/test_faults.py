@@ -18,7 +18,7 @@ from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.embedded.sync import SyncCopier
 from mdcluster.md.io import buffers
 from mdcluster.md.io import member as member_io
-from mdcluster.md.io.faults import Direction, DiskAccess, IoPurpose
+from mdcluster.md.io.faults import Direction, IoPurpose, PendingIo
 from mdcluster.md.results import ArrayBusyError, DriverError, MemberLostError
 from tests.unit.md.driver_suite import (
     ARRAY,
@@ -42,7 +42,7 @@ from tests.unit.md.embedded_lab import DEADLINE_S, EmbeddedLab, wait_until_froze
 async def test_bits_are_on_disk_before_data_is_written(lab: EmbeddedLab) -> None:
     seen: list[tuple[int, bytes, bytes]] = []
 
-    def look(access: DiskAccess) -> None:
+    def look(access: PendingIo) -> None:
         seen.append((access.lo_sectors, lab.slot_of(device(0)), lab.slot_of(device(1))))
 
     for number in (0, 1):
@@ -76,7 +76,7 @@ async def test_bits_are_cleared_later_after_a_flush(tmp_path: Path) -> None:
     order: list[Direction] = []
     cleared = threading.Event()
 
-    def note(access: DiskAccess) -> None:
+    def note(access: PendingIo) -> None:
         order.append(access.direction)
         if access.purpose is IoPurpose.BITMAP and order.count(Direction.WRITE) >= 3:
             cleared.set()
@@ -301,7 +301,7 @@ async def test_a_hung_member_does_not_delay_others(lab: EmbeddedLab) -> None:
 
 
 async def start_more_writes_than_threads(
-    lab: EmbeddedLab, first: Callable[[DiskAccess], None], last: Callable[[DiskAccess], None]
+    lab: EmbeddedLab, first: Callable[[PendingIo], None], last: Callable[[PendingIo], None]
 ) -> list[asyncio.Task[None]]:
     """Start five writes. On member 1, four run the hook `first`. The fifth queues for `last`."""
     await lab.write(0, b"a" * BLOCK)  # This sets the chunk's bit in advance.
@@ -309,7 +309,7 @@ async def start_more_writes_than_threads(
 
     begun = []
 
-    def begin(access: DiskAccess) -> None:
+    def begin(access: PendingIo) -> None:
         begun.append(access)
         (last if access.lo_sectors == queued else first)(access)
 
@@ -561,7 +561,7 @@ async def test_a_member_fails_only_beyond_twenty_bad_places(lab):
 
 
 async def test_a_spectator_never_writes(lab: EmbeddedLab) -> None:
-    written: list[DiskAccess] = []
+    written: list[PendingIo] = []
     for number in range(2):
         for direction in (Direction.WRITE, Direction.FLUSH):
             lab.add_hook(device(number), written.append, direction)
