@@ -66,7 +66,7 @@ class Dispatcher:
         reloader: Reloader,
         shutdown: Shutdown,
         *,
-        lookout: Lookout | None = None,
+        lookout: Lookout,
     ) -> None:
         self._lookout = lookout
         self._node, self._proposals, self._per_node_handler = node, proposals, per_node_handler
@@ -78,7 +78,7 @@ class Dispatcher:
             Verb.MDSTAT: VerbHandlers(queries.mdstat),
             Verb.WAIT: VerbHandlers(queries.wait),
             Verb.WHY: VerbHandlers(monitor.why),
-            Verb.WHAT_IF: VerbHandlers(lookout.monitor.what_if if lookout else _refuse_forecast),
+            Verb.WHAT_IF: VerbHandlers(lookout.monitor.what_if),
             Verb.EVENTS: VerbHandlers(self._refuse_event_stream),
             Verb.HISTORY: VerbHandlers(self._send_history),
             Verb.MEMBER_IO: VerbHandlers(per_node_handler.answer),
@@ -179,13 +179,13 @@ class Dispatcher:
         try:
             if not args.force:
                 await self._reloader.prepare_reload()
-            warnings = await self._lookout.review_reload() if self._lookout else []
+            warnings = await self._lookout.review_reload()
             sink.done("; ".join(filter(None, (self._reloader.reload(), *warnings))))
         except MdclusterError as error:
             raise RequestError(f"not reloaded: {error}") from None
 
     async def _plan_reload(self, _args: Args, _sink: ReplySink) -> DryRunData:
-        risks = await self._lookout.review_reload() if self._lookout else []
+        risks = await self._lookout.review_reload()
         return dry_run.reload_plan(self._node.names())._replace(risks=tuple(risks))
 
     async def _shut_down(self, _args: Args, sink: ReplySink) -> None:
@@ -196,10 +196,6 @@ class Dispatcher:
             sink.done("; ".join([f"stopping the daemons of {names}", *planned.risks]))
         finally:
             self._shutdown.stop_this_daemon()
-
-
-async def _refuse_forecast(_args: Args, _sink: ReplySink) -> None:
-    raise RequestError(f"this daemon does not support {Verb.WHAT_IF}")
 
 
 def _report_late_outcome(

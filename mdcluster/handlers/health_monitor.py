@@ -1,21 +1,22 @@
 """This node's waits (the reasons that `--why` lists) and the health of each array."""
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import ClusterStatus, WhyData
 from mdcluster.control.verbs import NoArgs
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.view import NodeView
-from mdcluster.handlers.error_gate_waits import error_gate_waits
 from mdcluster.handlers.forecast.monitor import ForecastMonitor
 from mdcluster.handlers.fork_monitor import ForkMonitor
 from mdcluster.handlers.node_access import NodeAccess
+from mdcluster.md.driver import Driver
 from mdcluster.mesh.roster import LinkState, LinkStatus
 from mdcluster.requests.names import replace_uuids_with_paths
 from mdcluster.runtime import observe
@@ -45,14 +46,14 @@ class HealthMonitor:
         node: NodeAccess,
         links: Callable[[], list[LinkStatus]],
         state_disk_waits: Callable[[str], tuple[WaitInfo, ...]],
-        sampler: HealthSampler | None,
-        forks: ForkMonitor | None,
-        node_states: NodeStates | None = None,
-        forecast: ForecastMonitor | None = None,
-        failing_monitors: Callable[[], Sequence[str]] = tuple,
+        sampler: HealthSampler,
+        forks: ForkMonitor,
+        node_states: NodeStates,
+        forecast: ForecastMonitor,
+        failing_monitors: Callable[[], Sequence[str]],
     ) -> None:
         self._forecast, self._failing_monitors = forecast, failing_monitors
-        self._node_states = node_states or NodeStates()
+        self._node_states = node_states
         self._node, self._links, self._state_disk_waits = node, links, state_disk_waits
         self._sampler, self._forks = sampler, forks
         self._wait_ages = WaitAges()
@@ -104,8 +105,7 @@ class HealthMonitor:
 
     async def why(self, _args: NoArgs, sink: ReplySink) -> None:
         await self._node.registry.refresh()
-        if self._forks:
-            await self._forks.refresh()
+        await self._forks.refresh()
         view = self._node.view_without_waits()
         answers = await self._node.runtime.wait_exchange.query_waits(view.up - view.suspects)
         names = views.node_names(view)
@@ -118,7 +118,7 @@ class HealthMonitor:
         listed = {wait.key for wait in found.waiting}
         reports = assessment.rate_arrays(states).values()
         problems = dict.fromkeys(w for one in reports for w in one.problems if w.key not in listed)
-        risks = self._forecast.problems() if self._forecast else ()
+        risks = self._forecast.problems()
         found = found._replace(problems=(*problems, *risks)[: health.PROBLEMS_MAX])
         sink.done("", with_paths_in_advice(found, self._node.registry.paths))
 
@@ -129,9 +129,9 @@ class HealthMonitor:
             view, problem, registry.cluster_members, driver.strangers, self._refused_links()
         )
         states = views.array_states(view)
-        gates = error_gate_waits(driver, states, view.name)
+        gates = _error_gate_waits(driver, states, view.name)
         found = found._replace(waiting=(*found.waiting, *gates))
-        if self._sampler and (measured := tuple(self._sampler.waiting(states, view.name))):
+        if measured := tuple(self._sampler.waiting(states, view.name)):
             found = found._replace(waiting=merge_measured_waits(found.waiting, measured))
         naming = states, registry.paths, registry.former_paths
         reasons = {
@@ -143,8 +143,7 @@ class HealthMonitor:
             waits += self._state_disk_waits(view.name)
         if names := self._failing_monitors():
             waits += (_crashing_wait(view.name, names),)
-        if self._forks:
-            waits += tuple(self._forks.waiting())
+        waits += tuple(self._forks.waiting())
         waits = tuple(adapt_wait(wait, view) for wait in waits)
         return found._replace(waiting=self._wait_ages.with_ages(waits, boottime_ms()))
 
@@ -172,7 +171,7 @@ def with_paths_in_advice(report: _Report, paths: Mapping[DeviceId, str]) -> _Rep
     this comes last. `cures` keeps the UUIDs, as does the command for a disk that is not here."""
 
     def named(wait: WaitInfo) -> WaitInfo:
-        if not wait.cures:  # An older node does not mark its commands, so none could be quoted.
+        if not wait.cures:  # There is no command to rewrite.
             return wait
         ends = Hint.received(wait.ends, wait.cures)
         return wait._replace(ends=str(replace_uuids_with_paths(ends, (), paths, {})))
@@ -180,3 +179,17 @@ def with_paths_in_advice(report: _Report, paths: Mapping[DeviceId, str]) -> _Rep
     return report._replace(
         waiting=tuple(map(named, report.waiting)), problems=tuple(map(named, report.problems))
     )
+
+
+def _error_gate_waits(
+    driver: Driver, states: Iterable[ArrayState], node: str
+) -> Iterator[WaitInfo]:
+    names = {state.uuid: state.name for state in states}
+    for array, device in driver.unreachable():
+        text = f"I/O to {device} is failing on {node}"
+        ends = f"{node} reaches the disk again, or the member is failed; a last copy never is"
+        yield WaitInfo(names.get(array, array), text, 0, WaitCause.PATH.value, (device,), ends)
+    for array, device in driver.ungated():
+        text = f"{device} has no error gate on {node}, so a path failure can lose writes"
+        ends = "all nodes are upgraded, the array is writable and in sync, and a mirror works"
+        yield WaitInfo(names.get(array, array), text, 0, WaitCause.UNGATED.value, (device,), ends)

@@ -62,9 +62,9 @@ class Proposals:
         node: NodeAccess,
         builder: RequestBuilder,
         flush_mdstat: Callable[[], Awaitable[None]],
-        snapshots: LocalSnapshots | None,
-        forks: ForkMonitor | None,
-        lookout: Lookout | None = None,
+        snapshots: LocalSnapshots,
+        forks: ForkMonitor,
+        lookout: Lookout,
     ) -> None:
         self._lookout = lookout
         self._node, self._builder, self._flush_mdstat = node, builder, flush_mdstat
@@ -92,13 +92,13 @@ class Proposals:
         if verb is Verb.ADOPT and requests[0].warning:
             plan = plan._replace(risks=(*plan.risks, requests[0].warning))
         risks = (*plan.risks, *await self._review(args, requests))
-        plan = plan._replace(moves=self._lookout.moves(requests) if self._lookout else ())
+        plan = plan._replace(moves=self._lookout.moves(requests))
         return plan._replace(waits=tuple(map(self._node.with_paths, plan.waits)), risks=risks)
 
     async def _review(self, args: Args, requests: Changes) -> list[str]:
         """Return how the changes would worsen the forecast, or raise RequestError."""
         force = bool(getattr(args, "force", False))
-        return await self._lookout.review(requests, force=force) if self._lookout else []
+        return await self._lookout.review(requests, force=force)
 
     async def propose(
         self, verb: Verb, args: verbs.ChangeArgs, sink: ReplySink, built: Changes = ()
@@ -119,14 +119,13 @@ class Proposals:
         requests = await self._changes_for(verb, args, proposal, built)
         if len(requests) > 1 and not retried:
             await self._validate_all(proposal, requests, sink)
-        if self._snapshots:
-            await self._snapshots.before_commit(verb, args)
+        await self._snapshots.before_commit(verb, args)
         starts = {x.change.array for x in requests if isinstance(x.change, StartArray)}
         states = self._node.states() if starts else ()
         stopped = {s.uuid for s in states if s.uuid in starts and self._node.stopped_here(s)}
         deactivates = verb is Verb.DEACTIVATE
         note = (
-            deactivation_note(requests[0], self._node.view_without_waits()) if deactivates else ""
+            deactivation_note(requests[0], self._node.view_without_waits()) if deactivates else None
         )
         note = note or "; ".join(request.warning for request in requests if request.warning)
         # The task is shielded so that a client's disconnection leaves no request half done.
@@ -144,7 +143,7 @@ class Proposals:
             me = self._node.runtime.me
             for name in (s.name for s in states if s.uuid in starts and me not in s.running):
                 await udev.settle(name)
-        if verb is Verb.RESOLVE_FORK and self._forks:
+        if verb is Verb.RESOLVE_FORK:
             await self._forks.refresh()
         data = await self._snapshot_reply(verb, args, proposal)
         await self._flush_mdstat()
@@ -152,7 +151,7 @@ class Proposals:
 
     async def _snapshot_reply(self, verb: Verb, args: Args, proposal: str) -> Any:
         is_committed = partial(self._is_committed, proposal)
-        return self._snapshots and await self._snapshots.after_commit(verb, args, is_committed)
+        return await self._snapshots.after_commit(verb, args, is_committed)
 
     async def _wait_until_in_effect(
         self, request: ChangeRequest, was_stopped: set[ArrayId]

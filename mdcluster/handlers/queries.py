@@ -77,19 +77,18 @@ class Queries:
         node: NodeAccess,
         monitor: HealthMonitor,
         peer_info: PeerInfoSources,
-        snapshots: LocalSnapshots | None,
-        forks: ForkMonitor | None,
-        program_version: str = VERSION,
+        snapshots: LocalSnapshots,
+        forks: ForkMonitor,
         *,
-        node_states: NodeStates | None = None,
-        changed_s: Mapping[str, int] | None = None,
-        failures: Callable[[ArrayState], tuple[FailureInfo, ...]] = lambda _: (),
-        forecast: ForecastMonitor | None = None,
+        node_states: NodeStates,
+        changed_s: Mapping[str, int],
+        failures: Callable[[ArrayState], tuple[FailureInfo, ...]],
+        forecast: ForecastMonitor,
     ) -> None:
         """`changed_s` has the Unix time of each array's last change before this daemon started."""
-        self._node_states = node_states or NodeStates()
+        self._node_states = node_states
         self._node, self._health, self._peer_info = node, monitor, peer_info
-        self._snapshots, self._forks, self._program_version = snapshots, forks, program_version
+        self._snapshots, self._forks = snapshots, forks
         self._failures, self._forecast = failures, forecast
         self._check_windows = check_windows.CheckWindows(node)
         self._speeds = SyncSpeeds()
@@ -97,7 +96,7 @@ class Queries:
         self._idle_at_disconnect: set[NodeId] = set()
         self._connected_since_s: dict[NodeId, int] = {}
         self._seen_commit_versions: dict[str, CommitVersion] = {}
-        self._commit_times_s = dict(changed_s or {})
+        self._commit_times_s = dict(changed_s)
         self._apply_deadlines_ms: dict[ArrayId, tuple[CommitVersion, int]] = {}
         self._refresh_delay_s, self._refresh_scheduled = REFRESH_DELAY_S, False
         observe.notifications.connect(self._on_event)
@@ -113,7 +112,7 @@ class Queries:
     def _cluster_status(self) -> ClusterStatus:
         view, state = self._node.view(), self._local_state(())
         views.record_progress(view, self._speeds, state.now_ms)
-        status = self._peer_info.add_to_status(views.status(view, state, self._program_version))
+        status = self._peer_info.add_to_status(views.status(view, state, VERSION))
         announced = self._node.runtime.wait_exchange.peer_waits(view.up).values()
         status = self._node_states.add_to(status, view, chain.from_iterable(announced))
         waits = health.without_own_fencing(self._health.waits(view), view.name)
@@ -122,7 +121,7 @@ class Queries:
         found = assessment.rate_cluster(status, states)
         waits = trim_to_fit_reply(assessment.with_slow_members(waits, states))
         status = status._replace(waiting=waits, health=found.health, problems=found.problems)
-        return self._forecast.add_to(status) if self._forecast else status
+        return self._forecast.add_to(status)
 
     async def arrays(self, _args: NoArgs, sink: ReplySink) -> None:
         view, state = self._node.view_without_waits(), self._local_state(())
@@ -195,8 +194,7 @@ class Queries:
         detail = detail._replace(
             stopped_here=self._node.stopped_here(state), failures=self._failures(state)
         )
-        if self._forks:
-            detail = self._forks.with_forks(detail)
+        detail = self._forks.with_forks(detail)
         sink.done("", await with_write_caches(detail._replace(waiting=waiting)))
 
     async def _refresh_waits(self) -> None:
@@ -284,8 +282,7 @@ class Queries:
     def _refresh_status(self) -> None:
         """Update health, timestamps and sync speeds, once per burst of events to save CPU time."""
         self._refresh_scheduled = False
-        if self._snapshots:
-            self._snapshots.stop_ended_snapshots()
+        self._snapshots.stop_ended_snapshots()
         began_s = time.thread_time()
         self._health.refresh()
         view = self._node.view_without_waits()

@@ -97,9 +97,9 @@ def changes_before_assemble(
     args: AssembleArgs,
     arrays: Sequence[ArrayState],
     scans: DeviceScans,
-    visible: DeviceScans | None = None,
+    visible: DeviceScans,
 ) -> Changes:
-    return changes_before_start(args, _array_to_start(args, arrays, scans), scans, visible or {})
+    return changes_before_start(args, _array_to_start(args, arrays, scans), scans, visible)
 
 
 def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], scans: DeviceScans) -> ChangeRequest:

@@ -108,9 +108,9 @@ class RequestBuilder:
         view: Callable[[], NodeView],
         now_s: Callable[[], int] = lambda: int(time.time()),
         *,
-        scope: Scope = Scope.CLUSTER,
-        detector: ForkDetector | None = None,
-        sites: Callable[[], SiteSettings] = SiteSettings,
+        scope: Scope,
+        detector: ForkDetector,
+        sites: Callable[[], SiteSettings],
     ) -> None:
         self._sites = sites
         self._detector = detector
@@ -276,9 +276,7 @@ class RequestBuilder:
         request = snapshots.snapshot_change(verb, args, self._view(), self._known_paths)
         return (request,) if request else ()
 
-    async def _resolve_fork(self, verb: Verb, args: verbs.ResolveForkArgs) -> Changes:
-        if self._detector is None:
-            raise RequestError(f"{verb} is not a change")
+    async def _resolve_fork(self, _verb: Verb, args: verbs.ResolveForkArgs) -> Changes:
         keep = build.scan_of(args.keep, await self._devices.look([args.keep]))
         seen = await self._devices.look((await self._devices.present()).values())
         return await resolve_fork(
@@ -380,9 +378,7 @@ class RequestBuilder:
         arrays = self._array_states()
         new: dict[str, DeviceId] = {}  # UUIDs of added devices, which have no superblock yet
         requests: list[ChangeRequest] = []
-        refused: Refusal | None = (
-            None  # the first predicted refusal, which explains any later errors
-        )
+        refused: Refusal | None = None  # The first predicted refusal explains any later errors.
         warnings: list[str] = []  # the warnings of all steps, since one confirmation overrides all
         for step, named in _expand_raid10_sets(args.steps, find_array(arrays, args.array)):
             device, by = new.get(named, named), new.get(step.by or "", step.by)
@@ -481,7 +477,7 @@ class RequestBuilder:
     async def _refuse_forked_members(self, requests: Sequence[ChangeRequest]) -> None:
         """Refuse to re-add a forked member here, as the writer would advise overwriting it."""
         paths = [x.change.path for x in requests if isinstance(x.change, ReAddMember)]
-        if self._detector is not None and paths:
+        if paths:
             for seen in (await self._devices.look(paths)).values():
                 if why := await self._detector.why_not_use(seen, Code.INVALID):
                     raise RequestError(why)

@@ -13,7 +13,41 @@ from mdcluster.handlers.health_monitor import HealthMonitor
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import Proposals
 from mdcluster.handlers.queries import PeerInfoSources, Queries
-from mdcluster.requests.requests import RequestBuilder
+from mdcluster.status.node_states import NodeStates
+from tests.unit.requests.kit import request_builder
+
+
+def _nothing(*_):
+    return ()
+
+
+def _unchanged(value):
+    return value
+
+
+async def _done(*_):
+    pass
+
+
+async def _no_warnings(*_, **__):
+    return []
+
+
+NO_FORKS = SimpleNamespace(refresh=_done, waiting=_nothing, with_forks=_unchanged)
+NO_SNAPSHOTS = SimpleNamespace(
+    before_commit=_done, after_commit=_done, stop_ended_snapshots=_nothing
+)
+NO_FORECAST = SimpleNamespace(problems=_nothing, add_to=_unchanged, what_if=None)
+NO_LOOKOUT = SimpleNamespace(
+    monitor=NO_FORECAST, moves=_nothing, review=_no_warnings, review_reload=_no_warnings
+)
+
+
+def health_monitor_of(node: Any) -> HealthMonitor:
+    sampler = SimpleNamespace(waiting=_nothing)
+    return HealthMonitor(
+        node, list, _nothing, sampler, NO_FORKS, NodeStates(), NO_FORECAST, _nothing
+    )
 
 
 def dispatcher_of(runtime: Any, view: Callable[[], NodeView], devices: Any = None) -> Dispatcher:
@@ -24,10 +58,19 @@ def dispatcher_of(runtime: Any, view: Callable[[], NodeView], devices: Any = Non
     registry.refresh = registry.verify_cached_paths = partial(asyncio.sleep, 0)
     driver = SimpleNamespace(arrays=tuple, strangers=(), unreachable=list, ungated=list)
     node = NodeAccess(runtime, view, view, driver, registry, Scope.CLUSTER)
-    monitor = HealthMonitor(node, list, lambda _name: (), None, None)
+    monitor, peer_info = health_monitor_of(node), PeerInfoSources(list, frozenset, _unchanged)
     queries = Queries(
-        node, monitor, PeerInfoSources(list, frozenset, lambda status: status), None, None
+        node,
+        monitor,
+        peer_info,
+        NO_SNAPSHOTS,
+        NO_FORKS,
+        node_states=NodeStates(),
+        changed_s={},
+        failures=_nothing,
+        forecast=NO_FORECAST,
     )
-    builder = RequestBuilder(devices, view)
-    proposals = Proposals(node, builder, partial(asyncio.sleep, 0), None, None)
-    return Dispatcher(node, queries, monitor, proposals, SimpleNamespace(answer=None), *[None] * 3)
+    builder, flush = request_builder(devices, view), partial(asyncio.sleep, 0)
+    proposals = Proposals(node, builder, flush, NO_SNAPSHOTS, NO_FORKS, NO_LOOKOUT)
+    per_node = SimpleNamespace(answer=None)
+    return Dispatcher(node, queries, monitor, proposals, per_node, *[None] * 3, lookout=NO_LOOKOUT)

@@ -1,17 +1,16 @@
 """Refusals of `mdcadm --fence-drill`."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from mdcluster.errors import RequestError
 from mdcluster.handlers.fence_drill import FenceDrill
+from tests.support.remote_calls import LinkedCalls
 from tests.unit.requests import kit
 
 
 def drill(limit_ms):
     view = kit.view(kit.mirror())
-    return FenceDrill(SimpleNamespace(methods={}), lambda: view, lambda: limit_ms, pytest.fail)
+    return FenceDrill(LinkedCalls("", {}), lambda: view, lambda: limit_ms, pytest.fail)
 
 
 async def test_a_drill_needs_a_fencing_method():

@@ -38,7 +38,7 @@ from mdcluster.handlers.health_monitor import HealthMonitor
 from mdcluster.runtime import observe
 from mdcluster.runtime.observe import EventFields, notifications
 from mdcluster.runtime.wait_exchange import PEER_WAITS_EXPIRY_S, WaitExchange
-from tests.unit.handlers.dispatcher_kit import dispatcher_of
+from tests.unit.handlers.dispatcher_kit import dispatcher_of, health_monitor_of
 from tests.unit.members import kit as disks
 from tests.unit.requests import kit
 
@@ -358,7 +358,7 @@ async def test_an_array_was_updated_when_it_had_its_newest_commit() -> None:
 
 
 async def test_health_is_refreshed_in_time_however_slow_the_refresh(monkeypatch) -> None:
-    monitor = HealthMonitor(*[None] * 5)
+    monitor = health_monitor_of(None)
     pauses_s, cpu_s = [], itertools.count(step=0.5)
 
     async def sleep(pause_s: float) -> None:

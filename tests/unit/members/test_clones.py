@@ -23,11 +23,10 @@ from mdcluster.handlers.clone_monitor import clone_waits
 from mdcluster.members import overwriting
 from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.errors import MembersError
-from mdcluster.requests.requests import RequestBuilder
 from tests.unit.md.driver_suite import unfinished_repair
 from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, Host
-from tests.unit.requests.kit import view
+from tests.unit.requests.kit import request_builder, view
 
 OLD, NEW = CommitVersion(1, 2), CommitVersion(1, 3)
 
@@ -38,7 +37,7 @@ async def mirror(folder):
 
 
 async def build(host, verb, *args, **more):
-    builder = RequestBuilder(host.members, lambda: view(*host.members.access.arrays()))
+    builder = request_builder(host.members, lambda: view(*host.members.access.arrays()))
     requests = await builder.build_changes(verb, verbs.ARGS[verb]("p", *args, **more))
     return [request.change for request in requests]
 
@@ -157,7 +156,7 @@ def test_the_resync_of_an_odd_raid10_does_not_overwrite_the_trusted_snapshot(cou
 async def test_a_release_warns_of_a_distrusted_member(tmp_path):
     host, state, _ = await mirror(tmp_path)
     host.set_entry(kit.entry(replace(state, scrub=unfinished_repair(1)), 3))
-    builder = RequestBuilder(host.members, lambda: view(*host.members.access.arrays()))
+    builder = request_builder(host.members, lambda: view(*host.members.access.arrays()))
     (request,) = await builder.build_changes(Verb.RELEASE, verbs.ARGS[Verb.RELEASE]("p", "data"))
     assert "without raid device 0" in request.warning
 

@@ -13,10 +13,9 @@ from mdcluster.core.model.ids import ZERO_VERSION
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.copies import overwritten
 from mdcluster.members.foreign_writes import ExpectedMetadata, judge_metadata
-from mdcluster.requests.requests import RequestBuilder
 from mdcluster.status.health import HealthAssessment
 from tests.unit.members import kit
-from tests.unit.requests.kit import view
+from tests.unit.requests.kit import request_builder, view
 
 
 async def single_copy(folder):
@@ -61,6 +60,6 @@ async def test_an_adoption_warns_if_the_array_was_exclusive(tmp_path, exclusive)
     host, state, path = await single_copy(tmp_path)
     host.set_entry(commit := kit.entry(replace(state, exclusive=exclusive), 3))
     await host.write_superblocks(commit)
-    builder = RequestBuilder(kit.Host(tmp_path, 1).members, view)
+    builder = request_builder(kit.Host(tmp_path, 1).members, view)
     (request,) = await builder.build_changes(Verb.ADOPT, AdoptArgs("p", (path,), "old", True))
     assert request.warning.endswith("mdcadm --exclusive old") is exclusive

@@ -1,13 +1,18 @@
 """Fake device scans and node views for the tests of requests."""
 
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 from uuid import UUID
 
+from mdcluster.config.sites import SiteSettings
+from mdcluster.control.verbs import Scope
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry, Voter
 from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, Incarnation, NodeId
 from mdcluster.core.model.waits import Wait
 from mdcluster.core.view import NodeView
 from mdcluster.members.discovery.device_scan import DeviceScan
+from mdcluster.requests.requests import RequestBuilder
 from tests.unit.members import kit as disks
 
 NODES, INCARNATIONS, ARRAY = disks.NODES, disks.INCARNATIONS, disks.ARRAY
@@ -67,3 +72,11 @@ def view(
 
 def spectator() -> Incarnation:
     return Incarnation(NodeId(str(UUID(int=0x999))), str(UUID(int=0x998)))
+
+
+def request_builder(devices, view, **clock) -> RequestBuilder:
+    """Return a builder with the default settings, on a node that finds no forks."""
+    detector = SimpleNamespace(why_not_use=AsyncMock(return_value=None))
+    return RequestBuilder(
+        devices, view, scope=Scope.CLUSTER, detector=detector, sites=SiteSettings, **clock
+    )

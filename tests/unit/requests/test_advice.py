@@ -12,11 +12,10 @@ from mdcluster.core.model.foreign_writes import ForeignWriteKind
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.copies import overwritten
 from mdcluster.md.activity import ActivitySample, RequestCounts
-from mdcluster.requests.requests import RequestBuilder
 from mdcluster.status.health import HealthAssessment
 from mdcluster.status.measurements import ArrayMeasurements, SuperblockProbe
 from tests.unit.members import kit as disks
-from tests.unit.requests.kit import mirror, view
+from tests.unit.requests.kit import mirror, request_builder, view
 
 
 def fail(state, index):
@@ -71,6 +70,6 @@ async def test_growing_names_the_member_that_was_not_enlarged(tmp_path, enlarged
     state = await host.create(disks.create_request(*paths, clean=True))
     for path in paths[:enlarged]:
         os.truncate(path, 2 * disks.SIZE_BYTES)
-    builder = RequestBuilder(host.members, lambda: view(state))
+    builder = request_builder(host.members, lambda: view(state))
     *_, last = await builder.build_changes(Verb.GROW, GrowArgs("p", state.name, size_max=True))
     assert [path in last.warning for path in paths] == [False, enlarged == 1]

@@ -19,10 +19,10 @@ from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.errors import RequestError
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.requests.change_request import ChangeRequest
-from mdcluster.requests.requests import RequestBuilder
 from tests.unit.members import kit as disks
 from tests.unit.metadata import images
 from tests.unit.requests import kit
+from tests.unit.requests.kit import request_builder
 
 A, B, C, D = "/dev/a", "/dev/b", "/dev/c", "/dev/d"
 
@@ -55,7 +55,7 @@ async def test_a_member_of_this_cluster_is_not_adopted() -> None:
 
     view = kit.view(kit.mirror())
     with pytest.raises(RequestError, match="/dev/a already belongs to array data of this cluster"):
-        await RequestBuilder(Members(), lambda: view).build_changes(
+        await request_builder(Members(), lambda: view).build_changes(
             Verb.ADOPT, AdoptArgs("p", (A,))
         )
 
@@ -66,7 +66,7 @@ async def test_a_member_that_is_gone_is_known_by_the_path_that_it_had() -> None:
         former_paths = {disks.device(1): "/no"}  # noqa: RUF012
 
     view = kit.view(kit.mirror())
-    requests = RequestBuilder(Members(), lambda: view)
+    requests = request_builder(Members(), lambda: view)
     (request,) = await requests.build_changes(Verb.FAIL, MemberArgs("p", "data", "/no"))
     assert isinstance(request.change, FailMember) and request.change.device == disks.device(1)
 
@@ -74,7 +74,7 @@ async def test_a_member_that_is_gone_is_known_by_the_path_that_it_had() -> None:
 async def manage(*steps: tuple[str, ...]) -> tuple[ChangeRequest, ...]:
     view = kit.view(kit.mirror())
     asked = tuple(MemberStep(Verb(verb), *devices) for verb, *devices in steps)
-    return await RequestBuilder(Devices(), lambda: view).build_changes(
+    return await request_builder(Devices(), lambda: view).build_changes(
         Verb.MANAGE, ManageArgs("p", "data", asked)
     )
 
@@ -122,14 +122,14 @@ async def test_the_request_for_force_lists_all_warnings() -> None:
         (Verb.GROW, GrowArgs("p", "data", 4, devices=(C, D))),
     ):
         with pytest.raises(RequestError) as refused:
-            await RequestBuilder(Used(), lambda: view).build_changes(verb, args)
+            await request_builder(Used(), lambda: view).build_changes(verb, args)
         told = str(refused.value)
         assert f"{C} appears to contain swap space" in told
         assert f"{D} appears to contain an xfs file system; {OVERWRITE_HINT}" in told
         assert told.count(OVERWRITE_HINT) == 1
         assert (
             len(
-                await RequestBuilder(Used(), lambda: view).build_changes(
+                await request_builder(Used(), lambda: view).build_changes(
                     verb, args._replace(force=True)
                 )
             )

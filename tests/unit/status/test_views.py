@@ -38,12 +38,12 @@ from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.md.results import ArrayStatus
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.registry import ClusterMember
-from mdcluster.requests.requests import RequestBuilder
 from mdcluster.status import views
 from mdcluster.status.speed import SyncSpeeds
 from mdcluster.status.views import LocalState
 from tests.unit.members import kit as disks
 from tests.unit.requests import kit
+from tests.unit.requests.kit import request_builder
 
 LOCAL_STATE = LocalState(
     now_ms=1000,
@@ -257,7 +257,7 @@ class Devices:
 
 async def test_requests_read_what_they_need() -> None:
     state = kit.mirror()
-    requests = RequestBuilder(Devices(), lambda: kit.view(state), lambda: 7)  # type: ignore[arg-type]
+    requests = request_builder(Devices(), lambda: kit.view(state), now_s=lambda: 7)
     (request,) = await requests.build_changes(Verb.FAIL, MemberArgs("p", "data", "detached"))
     assert isinstance(request.change, FailMember) and request.change.device == disks.device(1)
     (request,) = await requests.build_changes(Verb.REMOVE, MemberArgs("p", "data", "/dev/b"))
