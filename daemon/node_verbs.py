@@ -10,8 +10,6 @@ from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounte
 from mdcluster.control.server import ReplySink
 from mdcluster.control.storage_test import decode_step
 from mdcluster.control.verbs import Args, NodeArgs, SyncSpeedArgs
-from mdcluster.core.model.cures import steps_to_raise_level
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.view import NodeView
@@ -102,17 +100,6 @@ class NodeVerbs:
         node = next((x for x in found if x in views.connected_nodes(view)), None)
         if node is None:
             raise RequestError(Refusal(Code.PREPARE_FAILED, f"{name} is not connected"))
-        if node == view.me.node:
-            return node
-        levels = dict(view.levels)
-        for one in (view.me.node, node):  # The reply must be within this node's level too.
-            is_held = names.get(one) in view.level_held_by
-            if is_held and not Feature.REMOTE_CALLS.exists_at(levels[one]):
-                cause = f"this needs feature level {Feature.REMOTE_CALLS.level}"
-                steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
-                raise RequestError(Refusal(Code.NEEDS_UPGRADE, cause, steps))
-        if not Feature.REMOTE_CALLS.exists_at(levels.get(node, 0)):
-            raise RequestError(Refusal(Code.NEEDS_UPGRADE, f"the daemon on {name} is too old"))
         return node
 
     async def _collect_member_io(self) -> MemberIoData:

@@ -21,7 +21,6 @@ from mdcluster.config.settings import Settings
 from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.node import Node
@@ -134,7 +133,6 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     config = _node_config(live, me, store, opened_driver, inherited, lambda: disks.is_writing())  # noqa: PLW0108
     node = Node(config, _stored_state(store, lease_before_ms), boottime_ms())
     _warn_of_useless_hold(config, node.stable_state.cluster)
-    driver.postpone_gates(until=lambda: node.stable_state.cluster.supports(Feature.ERROR_GATES))
     journal = TimedJournal(store, str(store.path))
     timing = settings.timing
     runtime = Runtime(

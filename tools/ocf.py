@@ -66,16 +66,11 @@ class ResourceAgent:
             return _fail(ERR_CONFIGURED, f"{known} is managed by its failover; {cure}")
         if known != self._name:  # Refuse an alias: without a daemon, only the real name is found.
             return _fail(ERR_CONFIGURED, f"{self._name} is an alias; set array={known}")
+        run = self._start_degraded
         args = AssembleArgs(
-            new_proposal_id(), self._name, run=self._start_degraded, scope=Scope.NODE
+            new_proposal_id(), self._name, run=run, scope=Scope.NODE, run_after_wait=not run
         )
-        try:
-            self._client.call(Verb.ASSEMBLE, args)
-        except RefusedError as error:  # Send `run_after_wait` only if needed: old daemons lack it.
-            if error.code != Code.PREPARE_FAILED or args.run:
-                raise
-            waiting = args._replace(proposal=new_proposal_id(), run_after_wait=True)
-            self._client.call(Verb.ASSEMBLE, waiting)
+        self._client.call(Verb.ASSEMBLE, args)
         return self._verify_started()
 
     def _verify_started(self) -> int:

@@ -226,7 +226,7 @@ class ArrayDetail(NamedTuple):
     block_bytes: int = 512
     sites: tuple[SiteInfo, ...] = ()
     write_mostly: tuple[str, ...] = ()  # UUIDs of the write-mostly members
-    health: Health | None = None  # None if the daemon is too old to report health
+    health: Health | None = None  # None until the array has been rated
     problems: tuple[WaitInfo, ...] = ()  # the reasons why the array is unhealthy, worst first
     serving: tuple[str, ...] = ()  # the nodes that run the array and are responding
     unreadable: tuple[SectorRange, ...] = ()  # ranges that no member can read

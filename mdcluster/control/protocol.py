@@ -77,8 +77,6 @@ def encode(message: Request | Reply | EventLine) -> bytes:
         raw: dict[str, Any] = {**to_json(message.fields), "event": message.event}
     else:
         raw = to_json(message)
-        if isinstance(message, Request) and not message.dry_run:
-            del raw["dry_run"]  # Older daemons refuse a request that has this field.
         if isinstance(message, Reply):
             raw = {key: item for key, item in raw.items() if item or key not in ("code", "cures")}
     try:

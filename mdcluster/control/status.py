@@ -44,7 +44,7 @@ class NodeInfo(NamedTuple):
     feature_level: int = 0  # the highest level that the node offers; 0 if unknown
     site: str = ""
     fenced: bool = False  # True if the node is absent and cannot write to any array
-    state: str = ""  # alive, suspect, silent, fenced or stopped; '' from daemons before 0.7
+    state: str = ""  # alive, suspect, silent, fenced or stopped
     drained: bool = False  # True if the node takes no failover
 
 
@@ -87,7 +87,7 @@ class ClusterStatus(NamedTuple):
     nodes: tuple[NodeInfo, ...]
     waiting: tuple[WaitInfo, ...] = ()
     version: str = ""
-    feature_level: int = 2  # Daemons of feature level 2 omit this field.
+    feature_level: int = 2  # the level that the cluster has stored
     to_upgrade: tuple[str, ...] = ()  # the nodes to upgrade before the feature level can rise
     keys: bool = False  # whether nodes must authenticate with a key when they connect
     refused: tuple[RefusalCount, ...] = ()
@@ -95,7 +95,7 @@ class ClusterStatus(NamedTuple):
     witness: WitnessInfo | None = None
     continues_without: str = ""  # the node named in `--continue-without`, while that is in force
     io_lease_ms_left: int | None = None  # None on a spectator, which never writes
-    health: Health | None = None  # None if the daemon is too old to report health
+    health: Health | None = None  # None until the status has been rated
     problems: tuple[WaitInfo, ...] = ()
     sync_budget: SyncBudgetInfo = SyncBudgetInfo()
     level_held_by: tuple[str, ...] = ()  # those of `to_upgrade` that set `feature_level_max`

@@ -527,30 +527,11 @@ def parse_args(request: Request) -> Args:
     return args
 
 
-_OPTIONAL_ARG_COUNTS_IN_FIRST_RELEASE: Final[dict[type, int]] = {
-    ArrayArgs: 1,
-    EventsArgs: 1,
-    HistoryArgs: 1,
-    CreateArgs: 12,
-    AdoptArgs: 2,
-    ReleaseArgs: 1,
-    AssembleArgs: 5,
-    GrowArgs: 5,
-    MemberArgs: 1,
-    ReplaceArgs: 2,
-    ManageArgs: 1,
-    EraseArgs: 1,
-}
-"""The number of optional arguments that each class had in the first release. Never change it."""
-
-
 def build_request(number: int, verb: Verb, args: Args, *, dry_run: bool = False) -> Request:
     assert isinstance(args, ARGS[verb]), (verb, args)
     given = to_json(args)
-    # An older daemon refuses unknown arguments, so omit each newer argument that is at its default.
-    for name, default in list(args._field_defaults.items())[
-        _OPTIONAL_ARG_COUNTS_IN_FIRST_RELEASE.get(type(args), 0) :
-    ]:
+    # The previous release refuses an unknown argument, so omit every argument at its default.
+    for name, default in args._field_defaults.items():
         if getattr(args, name) == default:
             del given[name]
     return Request(number, verb, given, dry_run)

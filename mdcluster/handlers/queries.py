@@ -226,8 +226,7 @@ class Queries:
             reasons = notable_reasons(ages.with_ages(mine, boottime_ms()))
             sink.waiting(self._node.with_paths(reasons) if reasons else "", sync)
             await self._node.next_event()
-        level = self._node.view_without_waits().cluster.level
-        unfinished = work.why_unfinished(level, waited=waited)
+        unfinished = work.why_unfinished(waited=waited)
         sink.done("", WaitResult(waited, unfinished, work.was_requested))
 
     async def _awaited_sync(

@@ -6,7 +6,6 @@ from contextlib import suppress
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -54,9 +53,6 @@ class Shutdown:
 
     async def plan(self) -> DryRunData:
         view = self._view()
-        if not view.cluster.supports(Feature.CLUSTER_SHUTDOWN):
-            cause = f"--shutdown needs feature level {Feature.CLUSTER_SHUTDOWN.level}"
-            raise RequestError(Refusal(Code.NEEDS_UPGRADE, cause, "stop each daemon by itself"))
         found = [*await self._arrays_in_use(), *await self._send_shutdown_requests(confirmed=False)]
         if found:
             cause = "; ".join(f"{wait.subject}: {wait.reason}" for wait in found[:8])

@@ -21,7 +21,7 @@ Positions and sizes are in 512-byte sectors. Failed operations raise `DriverErro
 No call is optional: mypy checks both drivers against `Driver` where `open.py` creates them.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Protocol
 
 from mdcluster.core.model.array import ArrayState, Member, SyncKind
@@ -348,9 +348,6 @@ class Driver(Protocol):
         """Force-stop all arrays, or leave them running if the driver `outlives_daemon`."""
 
     # The calls for error gates (docs/adr/hosts.md) do not wait for the others, which may hang.
-
-    def postpone_gates(self, until: Callable[[], bool]) -> None:
-        """Attach members without error gates until `until()`, called in any thread, is true."""
 
     def committed(self, state: ArrayState) -> None:  # stops I/O to members that `state` drops
         """Stop new I/O to the members that `state` no longer uses, without blocking.

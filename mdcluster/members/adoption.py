@@ -12,7 +12,6 @@ from uuid import UUID
 
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import AdoptArray
-from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.ranges import Ranges, union
 from mdcluster.core.model.reasons import Code, Refusal
@@ -146,13 +145,10 @@ def stand_in_paths(change: AdoptArray, scans: Iterable[DeviceScan]) -> list[str]
     ]
 
 
-def plan_adoption(
-    plains: Sequence[PlainMember], name: str | None, level: int = MAX_FEATURE_LEVEL
-) -> AdoptArray:
+def plan_adoption(plains: Sequence[PlainMember], name: str | None) -> AdoptArray:
     """Return the change that adopts these members, or raise MembersError or MetadataError.
 
     `name` overrides the name in the superblocks. The members are sorted by device number.
-    `level` is the cluster's feature level.
     """
     if not plains:
         raise MembersError("no devices given to adopt")
@@ -167,7 +163,7 @@ def plan_adoption(
     state = _adopted_state(members, newest.superblock, name)
     known = (x for x in members if isinstance(x, _ClusterMember))
     if (last := max(known, key=lambda x: x.superblock.events, default=None)) and last.committed:
-        state = importing.with_disputes(state, last.committed, level)
+        state = importing.with_disputes(state, last.committed)
     if invalid := name_problem(state.name):
         raise MembersError(f"{invalid}; give --name")
     paths, clustered = tuple(one.path for one in members), is_clustered(newest.superblock)

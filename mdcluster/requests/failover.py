@@ -14,9 +14,7 @@ from mdcluster.core.model.changes import (
     SetFailover,
     SetFailoverMode,
 )
-from mdcluster.core.model.cures import steps_to_raise_level
 from mdcluster.core.model.failover import FailoverConfig, Mode, Services, Volume
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of, settings_refusal
 from mdcluster.core.view import NodeView
@@ -41,10 +39,9 @@ _T = TypeVar("_T")
 def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> FailoverChange:
     if isinstance(args, FailoverArgs):
         return SetFailover(new_config(args, view))
-    _require_level(view)
     if isinstance(args, NodeArgs):
         is_drain = verb is Verb.DRAIN
-        return SetDrained(node_name(args.node, view), is_drain, is_drain and _is_cold(args, view))
+        return SetDrained(node_name(args.node, view), is_drain, is_drain and args.cold)
     state = find_array(array_states(view), args.array)
     if isinstance(args, ArrayModeArgs):
         return SetFailoverMode(state.uuid, MODE_BY_VERB[verb])
@@ -52,19 +49,10 @@ def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> Failov
     if voter and voter.node not in connected_nodes(view):
         cause = f"cannot move {state.name} to {name}, which is not connected"
         raise RequestError(Refusal(Code.PREPARE_FAILED, cause, "see mdcadm --cluster"))
-    return MoveFailover(state.uuid, name, _is_cold(args, view))
-
-
-def _is_cold(args: NodeArgs | FailoverMoveArgs, view: NodeView) -> bool:
-    """Return whether the command has `--cold`, and the cluster's feature level can store that.
-
-    A cluster at a lower level has no guests, so the flag would make no difference.
-    """
-    return args.cold and view.cluster.supports(Feature.GUESTS)
+    return MoveFailover(state.uuid, name, args.cold)
 
 
 def clearing_change(args: NodeArgs, view: NodeView) -> ClearFailures:
-    _require_level(view, Feature.REMEMBERED_FAILURES, "--clear-failures")
     return ClearFailures(node_name(args.node, view))
 
 
@@ -74,7 +62,6 @@ def node_name(text: str, view: NodeView) -> str:
 
 
 def _present_config(args: FailoverArgs, view: NodeView) -> FailoverConfig:
-    _require_level(view)
     array = find_array(array_states(view), args.array).uuid
     failover = failover_of(view.cluster, array)
     return failover.config if failover else FailoverConfig(Services((Volume(array),)))
@@ -106,7 +93,7 @@ def new_config(
     `found` has the layers and mounts that are on the arrays now. Raise `RequestError` if the result
     is invalid.
     """
-    found = at_level(found or StorageStack(), view)
+    found = found or StorageStack()
     try:
         return _config(args, view, found)
     except RequestError as error:
@@ -119,17 +106,6 @@ def new_config(
             raise error from None
 
 
-def at_level(found: StorageStack, view: NodeView) -> StorageStack:
-    """Return `found` without the mounts that the cluster's feature level cannot store, and with a
-    problem for each of those."""
-    if view.cluster.supports(Feature.WHOLE_STACKS):
-        return found
-    need = f"needs feature level {Feature.WHOLE_STACKS.level}; see mdcadm --cluster"
-    points = [one.mount_point for one in found.array_parts] + [x.mount_point for x in found.binds]
-    problems = (*found.problems, *(f"the mount on {point} {need}" for point in points))
-    return found._replace(array_parts=(), binds=(), problems=problems)
-
-
 def _config(args: FailoverArgs, view: NodeView, found: StorageStack) -> FailoverConfig:
     old, states = _present_config(args, view), array_states(view)
     addresses = old.services.addresses if args.address is None else values.addresses(args.address)
@@ -139,15 +115,10 @@ def _config(args: FailoverArgs, view: NodeView, found: StorageStack) -> Failover
     if interface and not addresses:
         raise RequestError("--interface needs --address")
     units = tuple(dict.fromkeys(map(values.unit, _given(args.units, old.services.units))))
-    if addresses[1:] or any(unit.endswith(values.TRIGGER_SUFFIXES) for unit in units):
-        subject = "a second address" if addresses[1:] else "a timer, socket or path unit"
-        _require_level(view, Feature.WHOLE_STACKS, subject)
     # A node may have been removed since. An empty list of candidates would admit every voter.
     candidates = tuple(filter(view.cluster.voter_named, old.nodes)) or old.nodes
     preferred = tuple(filter(view.cluster.voter_named, old.preferred))
     guests = guest_names(_given(args.guests, old.services.guests))
-    if guests:
-        _require_level(view, Feature.GUESTS, "--guest")
     volumes = _volumes(args, old.services.volumes, states)
     services = Services(
         volumes,
@@ -181,15 +152,6 @@ def _takes_stack_for_guests(args: FailoverArgs, old: Services, found: StorageSta
     """
     is_open = bool(found.layers or found.direct or found.array_parts)
     return bool(args.guests) and args.mount is None and is_open and not (old.layers or old.mounts)
-
-
-def _require_level(
-    view: NodeView, feature: Feature = Feature.FAILOVER, subject: str = "failover"
-) -> None:
-    if not view.cluster.supports(feature):
-        cause = f"{subject} needs feature level {feature.level}"
-        steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
-        raise RequestError(Refusal(Code.NEEDS_UPGRADE, cause, steps or "see mdcadm --cluster"))
 
 
 def _given(new: _T | None, old: _T) -> _T:

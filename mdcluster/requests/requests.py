@@ -19,8 +19,7 @@ from mdcluster.core.model.changes import (
     ReleaseArray,
     RemoveMember,
 )
-from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
-from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import MEMBERS_MAX, DeviceId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
@@ -168,14 +167,6 @@ class RequestBuilder:
     async def _with_placement(self, requests: Changes, args: _AddMemberArgs) -> Changes:
         flagged = args.write_mostly if isinstance(args, verbs.CreateArgs | verbs.ManageArgs) else ()
         view, settings = self._view(), self._sites()
-        if not view.cluster.supports(Feature.SITES):
-            if flagged:
-                cause = f"--write-mostly needs feature level {Feature.SITES.level}"
-                steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
-                raise RequestError(
-                    Refusal(Code.CONFLICT, cause, steps or "upgrade all nodes first")
-                )
-            return requests
         paths = list(new_member_paths(requests)) if settings.devices else []
         found = await asyncio.to_thread(settings.sites_of, paths) if paths else []
         options = MemberOptions(
@@ -239,8 +230,7 @@ class RequestBuilder:
         return (build.set_readonly_or_paused(verb, args, self._array_states(), self._now_s()),)
 
     async def _sync_action(self, _verb: Verb, args: verbs.ActionArgs) -> Changes:
-        # Below feature level 3, a commit cannot hold the check's start time.
-        now_s = self._now_s() if self._view().cluster.supports(Feature.CHECK_START_TIMES) else 0
+        now_s = self._now_s()
         trusted = None
         if args.trust:
             state = find_array(self._array_states(), args.array)

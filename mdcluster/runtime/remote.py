@@ -15,7 +15,6 @@ from typing import ClassVar, Generic, TypeVar
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_formats import JsonFormat
 from mdcluster.control.protocol import LINE_MAX_BYTES
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId, Text
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import MdclusterError
@@ -53,7 +52,7 @@ class RemoteCall(Generic[A, R]):
 
 @dataclass(frozen=True, slots=True)
 class CallRequest:
-    SINCE: ClassVar[int] = Feature.REMOTE_CALLS.level
+    SINCE: ClassVar[int] = 5
 
     token: int
     method: str
@@ -62,7 +61,7 @@ class CallRequest:
 
 @dataclass(frozen=True, slots=True)
 class CallReply:
-    SINCE: ClassVar[int] = Feature.REMOTE_CALLS.level
+    SINCE: ClassVar[int] = 5
 
     token: int
     refusal: Text

@@ -16,7 +16,6 @@ from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.protocol import LINE_MAX_BYTES
 from mdcluster.control.status import WhyData
 from mdcluster.core.model.cures import WireCures, from_wire
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import NodeId, Text
 from mdcluster.core.model.waits import WaitCause
@@ -28,7 +27,7 @@ ANNOUNCE_INTERVAL_S = 1.5
 PEER_WAITS_EXPIRY_S = 10.0
 """A peer's waits expire after this time, in case the message that they have ended is lost."""
 ANNOUNCEMENT_TOKEN = 0
-"""The request ID of a `WhyReply` that is sent unasked. Older daemons ignore such replies."""
+"""The request ID of a `WhyReply` that is sent unasked."""
 _WAIT_OVERHEAD_BYTES = 200  # room for a wait's JSON keys; it also caps waits below `ITEMS_MAX`
 WAITS_MAX = 256
 """The most waits sent to a peer, which must fit in one message and one control socket reply."""
@@ -45,7 +44,7 @@ class WhyRequest:
 class ShutdownRequest:
     """Asks a daemon what prevents its shutdown, and also to shut down if `confirmed` is set."""
 
-    SINCE: ClassVar[int] = Feature.CLUSTER_SHUTDOWN.level
+    SINCE: ClassVar[int] = 5
 
     token: int
     confirmed: bool

@@ -2,7 +2,7 @@
 
 The committed state says that an absent node cannot write, but not whether it stopped or was
 fenced. Only the writer that fenced it knows. That daemon therefore adds a notice to the waits that
-it announces, until the node is back. Earlier releases ignore announced waits of an unknown cause.
+it announces, until the node is back.
 Nothing but reports depends on a notice.
 """
 

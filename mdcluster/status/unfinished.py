@@ -7,7 +7,6 @@ from typing import Final
 from mdcluster.control.arrays import SyncKindName, UnfinishedInfo, UnfinishedState, WaitInfo
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.cures import Cure, Hint, mdcadm
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.labels import sync_label
 from mdcluster.core.model.syncs import LastingTrust, Scrub, ScrubPhase
 from mdcluster.core.model.waits import WaitCause
@@ -107,7 +106,7 @@ def differences(before: ArrayState, after: ArrayState) -> Iterator[str]:
     if request is None or not request.is_open or now or scrubs.running(after):
         return
     if after.scrub or not (before.scrub or _has_result(after, request)):
-        yield f"the {scrubs.kind_of(request)} is cancelled"  # Below level 7, by any interruption.
+        yield f"the {scrubs.kind_of(request)} is cancelled"
 
 
 class AwaitedWork:
@@ -126,7 +125,7 @@ class AwaitedWork:
     def was_requested(self) -> bool:
         return self._request is not None
 
-    def why_unfinished(self, level: int, *, waited: bool) -> str | None:
+    def why_unfinished(self, *, waited: bool) -> str | None:
         state, request = self._state, self._request
         if state is None:
             return "the array has left the cluster" if waited else None
@@ -136,8 +135,7 @@ class AwaitedWork:
             return f"the {found.text}"
         if request is None:
             return None
-        is_lasting = Feature.LASTING_SCRUBS.exists_at(level)
-        if state.scrub or (not is_lasting and not _has_result(state, request)):
+        if state.scrub:
             return f"the {scrubs.kind_of(request)} was cancelled"
         return None
 
@@ -145,7 +143,7 @@ class AwaitedWork:
 def _has_result(state: ArrayState, request: Scrub) -> bool:
     last = state.last_check
     if last is None:
-        return not request.started_s  # Feature level 2 records no results.
+        return not request.started_s  # Release 0.2 recorded no results.
     if request.listed_only:
         return last.kind is SyncKind.REPAIR
     return (last.kind, last.started_s) == (scrubs.kind_of(request), request.started_s)

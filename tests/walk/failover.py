@@ -12,7 +12,6 @@ from pathlib import Path
 
 from mdcluster.control.arrays import MemberStateName
 from mdcluster.control.verbs import Verb
-from mdcluster.core.model.feature_table import Feature
 from tests.walk import faults, hidden_defects, services
 from tests.walk.admin import DONE
 from tests.walk.forecasts import Forecast
@@ -53,18 +52,15 @@ class Episode:
         self._insist(Verb.FAILOVER)
         use(owner := self._until("one node serves", self._sole_owner))
         has_spare_vote = len(topology.voters) + topology.witness > 2
-        status = self._until("a status", lambda: self._admin.status(owner))
-        if Feature.FORECAST.exists_at(status.feature_level) and rng.random() < FORECAST_SHARE:
+        if rng.random() < FORECAST_SHARE:
             self._kill_as_forecast(owner, has_spare_vote)
         elif has_spare_vote:
             rng.choice((self._nodes.kill, self._nodes.terminate))(owner)
             self._until("a survivor serves", lambda: self._sole_owner() not in ("", owner))
         self._end_faults()
-        self._can_change = Feature.LIVE_CHANGES.exists_at(status.feature_level)
-        can_clear = Feature.REMEMBERED_FAILURES.exists_at(status.feature_level)
+        self._can_change = True
         for verb in rng.sample(STEPS, len(STEPS)):
-            if can_clear or verb is not Verb.CLEAR_FAILURES:
-                self._step(verb)
+            self._step(verb)
         for node in topology.voters:
             self._insist(Verb.UNDRAIN, node=node)
         self._insist(Verb.FAILOVER_RESUME)
@@ -135,7 +131,7 @@ class Episode:
         if verb in (*NODE_VERBS, Verb.FAILOVER_MOVE):
             args["node"] = voters[0]
         if verb is Verb.FAILOVER:
-            # From level 9 on, another unit changes the failover while it runs.
+            # Another unit changes the failover while it runs.
             extra = self._rng.choice(((), ("more",))) if self._can_change else ()
             units = () if self._is_live else ("walk", *extra)
             args |= {"units": units, "prefer": tuple(voters)} | self._guest.arguments

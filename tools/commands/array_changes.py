@@ -74,12 +74,7 @@ def resolve_fork(runner: ChangeRunner, step: Step) -> None:
 
 
 def forget(runner: ChangeRunner, step: Step) -> None:
-    try:
-        request(runner, step)
-    except RefusedError as error:  # Older daemons reject `force`, so it is sent only if needed.
-        if error.code != Code.NEEDS_FORCE or not runner.command.has("force"):
-            raise
-        request(runner, step, force=True)
+    request(runner, step, force=runner.command.has("force"))
 
 
 def erase(runner: ChangeRunner, step: Step) -> None:

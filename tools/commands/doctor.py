@@ -22,7 +22,6 @@ from mdcluster.control.forecast import ForecastState, summary
 from mdcluster.control.monitors import Channel, MonitorReport, MonitorsData, NodeMonitors
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
 from mdcluster.control.verbs import CheckupArgs, MonitorsArgs, Verb
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.reasons import Code
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
@@ -80,10 +79,7 @@ def diagnose(client: Client) -> Diagnosis:
 
 
 def _alert_advice(client: Client) -> tuple[Finding, ...]:
-    try:
-        found = client.query(Verb.MONITORS, MonitorsArgs(collect=True), MonitorsData)
-    except ControlError:  # An older daemon does not know its monitors.
-        return ()
+    found = client.query(Verb.MONITORS, MonitorsArgs(collect=True), MonitorsData)
     return _monitor_advice(found.nodes)
 
 
@@ -162,11 +158,7 @@ def _unexamined_node_findings(
         if isinstance(result, NodeCheckup):
             continue
         severity = Severity.WARNING if node.role is NodeRole.SPECTATOR else Severity.ERROR
-        topic, why = Topic.HEALTH, str(result)
-        is_too_old = node.feature_level and not Feature.REMOTE_CALLS.exists_at(node.feature_level)
-        if isinstance(result, RefusedError) and is_too_old:
-            topic, why = Topic.VERSIONS, "its daemon is too old; upgrade and restart it"
-        yield Finding(severity, topic, f"not examined: {why}", (node.name,))
+        yield Finding(severity, Topic.HEALTH, f"not examined: {result}", (node.name,))
 
 
 def _health_findings(status: ClusterStatus) -> list[Finding]:

@@ -20,7 +20,7 @@ from mdcluster.tools.cli.command import Command
 from mdcluster.tools.commands.doctor import NodeCheckup, collect_checkups
 from mdcluster.tools.output import Output
 
-_TOLERATED_ERROR_CODES = (Code.PERMISSION_DENIED, Code.NEEDS_UPGRADE, Code.BAD_REQUEST, Code.FAILED)
+_TOLERATED_ERROR_CODES = (Code.PERMISSION_DENIED, Code.FAILED)
 
 
 class PowerTestResult(NamedTuple):
@@ -45,7 +45,7 @@ def run(command: Command, client: Client, output: Output) -> int:
     for name, found in daemons.items():
         if not isinstance(found, NodeCheckup):
             output.error(f"the daemon on {name} was not tested: {found}")
-    # A daemon that is too old, or denies this user, is skipped and does not fail the command.
+    # A daemon that denies this user, or cannot answer, is skipped and does not fail the command.
     failed = any(
         isinstance(found, ControlError) and found.refusal.code not in _TOLERATED_ERROR_CODES
         for found in daemons.values()

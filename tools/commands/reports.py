@@ -104,9 +104,9 @@ def cluster(command: Command, client: Client, output: Output) -> int:
         output.print(cluster_text(status, output))
     if not command.has("test"):
         return 0
-    found = [*health_problems(status, queries.arrays(client))]
-    # The report has the problems too, unless the daemon is too old to rate the cluster.
-    is_shown = output.is_terminal and status.health is not None and not command.has("json")
+    found = [*health_problems(status)]
+    # The report has the problems too.
+    is_shown = output.is_terminal and not command.has("json")
     for _, text in () if is_shown and output.err.isatty() else found:
         output.info(text)
     return max((code for code, _ in found), default=0)

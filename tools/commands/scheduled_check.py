@@ -7,8 +7,6 @@ is part of the committed state, so a later writer does not repeat the work.
 import time
 
 from mdcluster.control.client import Client, RefusedError
-from mdcluster.core.model.cures import steps_to_raise_level
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.errors import MdclusterError
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
@@ -28,15 +26,6 @@ def run(command: Command, client: Client, output: Output) -> int:
     status = queries.status(client)
     if not status.writer:
         raise MdclusterError("cannot check arrays without a writer; see mdcadm --why")
-    steps = steps_to_raise_level(status.to_upgrade, status.level_held_by) or "upgrade all nodes"
-    if not Feature.CHECK_START_TIMES.exists_at(status.feature_level):
-        level = Feature.CHECK_START_TIMES.level
-        raise MdclusterError(
-            f"scheduled checks need feature level {level}; {steps}, or use --action=check"
-        )
-    if until_s and not Feature.LASTING_SCRUBS.exists_at(status.feature_level):
-        level = Feature.LASTING_SCRUBS.level
-        raise MdclusterError(f"--duration needs feature level {level}; {steps}, or omit it")
     results = []
     if status.writer != status.node:
         output.info(f"nothing to do: scheduled checks run on the writer, {status.writer}")

@@ -28,6 +28,6 @@ def show_after_change(client: Client, output: Output, array: str) -> None:
     """Print one array's forecast on stderr, as scripts may read the change's standard output."""
     try:
         data = client.query(Verb.WHAT_IF, WhatIfArgs(array=array), WhatIfData)
-    except ControlError:  # The daemon is older or has ended, or the array does not run.
+    except ControlError:  # The daemon has ended, or the array does not run.
         return
     output.err.write(f"\n{what_if_text(data, terminal_width(output.err))}")

@@ -13,8 +13,8 @@ from collections import deque
 from contextlib import suppress
 from typing import Any, Final, NoReturn
 
-from mdcluster.control.arrays import ArrayList, MdstatArray, MdstatData, SyncInfo, WaitInfo
-from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.arrays import MdstatArray, MdstatData, SyncInfo, WaitInfo
+from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.json_records import to_json
 from mdcluster.control.member_io import MemberIoData
@@ -143,7 +143,7 @@ class _Watch:
         try:
             self._status = self._client.query(Verb.STATUS, NoArgs(), ClusterStatus)
             self._arrays = self._client.query(Verb.MDSTAT, NoArgs(), MdstatData).arrays
-            self._node_count_by_array = self._serving_node_counts()
+            self._node_count_by_array = {x.name: x.serving or 0 for x in self._arrays}
             self._read_counters()
         except ControlError as error:
             self._client.close()
@@ -154,17 +154,8 @@ class _Watch:
             return
         self._poll_error = ""
 
-    def _serving_node_counts(self) -> dict[str, int]:
-        counts = {x.name: x.serving for x in self._arrays if x.serving is not None}
-        if len(counts) < len(self._arrays):  # Older daemons omit the `serving` count.
-            briefs = self._client.query(Verb.ARRAYS, NoArgs(), ArrayList).arrays
-            return {brief.name: brief.running for brief in briefs} | counts
-        return counts
-
     def _read_counters(self) -> None:
-        now = MemberIoData()
-        with suppress(RefusedError):  # Older daemons do not support this request.
-            now = self._client.query(Verb.MEMBER_IO, NoArgs(), MemberIoData)
+        now = self._client.query(Verb.MEMBER_IO, NoArgs(), MemberIoData)
         self._io_counters, self._latencies = now, tuple(latencies(self._io_counters, now))
 
     def _load_history(self) -> None:

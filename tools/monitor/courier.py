@@ -104,7 +104,7 @@ class Courier:
         args = MonitorsArgs(json.dumps(to_json(report)), collect)
         try:
             return self._client.query(Verb.MONITORS, args, MonitorsData).nodes
-        except ControlError:  # The daemon is gone or too old.
+        except ControlError:  # The daemon is gone.
             return ()
 
     def _take_turns(

@@ -20,7 +20,7 @@ from mdcluster.control.status import ClusterStatus
 LAG_MAX_MS: Final = 10_000
 """How much later than another a monitor may raise the same alert."""
 UNKNOWN_WAIT_MS: Final = 30_000
-"""The wait for a node whose daemon is silent, or too old to know its monitors."""
+"""The wait for a node whose daemon is silent."""
 BUSY_WAIT_MS: Final = 300_000
 """The wait for each monitor that keeps reporting, but has not come to the alert."""
 

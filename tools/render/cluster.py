@@ -154,7 +154,7 @@ def _node_row(node: NodeInfo, local_uuid: str) -> tuple[str, ...]:
 
 
 def node_state(node: NodeInfo) -> str:
-    if node.state in STATE_COLOURS:  # Older daemons omit `state`.
+    if node.state in STATE_COLOURS:  # A later release may add a state.
         return node.state
     if not node.alive:
         return "fenced" if node.fenced else "silent"

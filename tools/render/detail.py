@@ -45,8 +45,6 @@ _ORDERING_TEXTS: Final = {
     "drain": "durable without flushes",
     "fsync": "made durable by fsync",
 }
-_UNUSABLE_CAUSES: Final = ("lease", "leaving", "left", "path")
-"""Reasons for being stuck that make an array unusable on this node, such as a lost I/O lease."""
 
 
 def roles_in_sync(array: ArrayDetail) -> list[bool]:
@@ -71,12 +69,7 @@ def test_exit_code(array: ArrayDetail) -> int:
         return 4
     if array.state is ArrayStateName.INACTIVE or not has_all_data(array):
         return 2
-    if array.health is not None:
-        return EXIT_CODES[array.health]
-    # Older daemons omit `health`.
-    if any(wait.cause in _UNUSABLE_CAUSES for wait in array.waiting):
-        return 2
-    return 0 if all(roles_in_sync(array)) and not array.forked else 1
+    return EXIT_CODES[array.health or Health.BLOCKED]
 
 
 def md_uuid(text: str) -> str:

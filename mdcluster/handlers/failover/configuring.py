@@ -66,7 +66,7 @@ class Configurator:
             raise RequestError(Refusal(Code.NEEDS_FORCE, "; ".join(of_guests), _FORCE_HINT))
         warnings += [text for text in of_guests if text not in warnings]
         warnings += mount_warnings(config, view)
-        warnings += _left_behind(config.services, requests.at_level(stack, view), view)
+        warnings += _left_behind(config.services, stack, view)
         warnings += await candidates.warnings(self._node.runtime.remote_calls, view.cluster, config)
         if failover_of(view.cluster, config.services.arrays[0]) is None:
             warnings += [x async for x in stacks.unmanaged_layers(self._node, config.services)]

@@ -16,7 +16,6 @@ from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.events import ServicesObserved
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.failover import Action, Readiness, ServiceState
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.rules.failover.lifecycle import clipped
@@ -482,7 +481,7 @@ class AgentLink:
         failovers, me = stable_state.cluster.failovers, self._node.env.me
         names = {ArrayId(key): self._name_of(key) for key in stable_state.entries}
         taken = {array for failover in failovers for array in failover.held_arrays}
-        for failover in failovers if stable_state.cluster.supports(Feature.WHOLE_STACKS) else ():
+        for failover in failovers:
             owned, services = failover.ownership, failover.config.services
             is_here = owned and (owned.owner, owned.stage) == (me, model.Stage.RUNNING)
             if is_here and not failover.former_services:

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple, Protocol
 
 from mdcluster.core.events import SelfChecked
 from mdcluster.core.model.checks import Checks
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.rules.forecast.conditions import checks_of
 from mdcluster.core.rules.forecast.facts import FACTS_EXPIRE_MS, NodeFacts, Situation
@@ -72,8 +71,6 @@ class FactExchange:
         found), by name. Their ages are set to 0, so that the results of two calls are equal unless
         a fact has changed."""
         view = self._view()
-        if not view.cluster.supports(Feature.FORECAST):
-            return {}
         found = {
             voter.name: self._own() if voter.node == view.me.node else self._copied(voter.node)
             for voter in view.cluster.voters
@@ -109,12 +106,8 @@ class FactExchange:
     def serving_voters(self) -> dict[str, Incarnation]:
         """Return the incarnation of each connected voter that is not drained, by the voter's name.
         An incarnation is one boot of a node, or one daemon process with the embedded driver.
-
-        Return nothing if the cluster's feature level is too low for the forecast.
         """
         view = self._view()
-        if not view.cluster.supports(Feature.FORECAST):
-            return {}
         present = {x: self._runtime.incarnations.get(x) for x in view.up} | {view.me.node: view.me}
         return {
             voter.name: incarnation
@@ -137,14 +130,11 @@ class FactExchange:
     @property
     def _is_checking(self) -> bool:
         view = self._view()
-        return (
-            view.cluster.supports(Feature.FORECAST) and view.cluster.voter(view.me.node) is not None
-        )
+        return view.cluster.voter(view.me.node) is not None
 
     def other_voters(self) -> list[NodeId]:
         view = self._view()
-        peers = view.up - view.suspects if view.cluster.supports(Feature.FORECAST) else ()
-        return [node for node in peers if view.cluster.voter(node)]
+        return [node for node in view.up - view.suspects if view.cluster.voter(node)]
 
     def _due_voters(self) -> list[NodeId]:
         since_ms = boottime_ms() - _FETCH_INTERVAL_MS

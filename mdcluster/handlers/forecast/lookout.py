@@ -14,7 +14,6 @@ from mdcluster.core.model import changes
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.failover import Failover, Mode
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of, is_candidate
@@ -52,8 +51,6 @@ class Lookout:
         for a change of a failover's mode, that is only a warning too.
         """
         cluster = self._node.view_without_waits().cluster
-        if not cluster.supports(Feature.FORECAST):
-            return []
         found = []
         for change in (request.change for request in requests):
             if isinstance(change, changes.FailoverChange) and cluster.failovers:

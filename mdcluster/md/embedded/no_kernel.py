@@ -1,6 +1,6 @@
 """The calls of `Driver` that have nothing to do without the kernel's md and its error gates."""
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
@@ -9,8 +9,6 @@ from mdcluster.md.results import SyncStep
 
 
 class WithoutKernel:
-    def postpone_gates(self, until: Callable[[], bool]) -> None: ...
-
     def spare_steady_arrays(self, me: Incarnation) -> None: ...
 
     def was_inherited_steady(self, array: ArrayId) -> bool:

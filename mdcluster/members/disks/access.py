@@ -157,7 +157,7 @@ class DiskAccess:
         disk_bytes = await self._block_bytes(seen)
         if disk_bytes <= state.block_bytes:
             return None
-        # The recorded size lags behind a start, and older feature levels have none.
+        # The recorded size lags behind a start, and old releases recorded none.
         paths = [path for m in state.writable if (path := self.registry.path_of(m.device))]
         members = await self.registry.scan_devices(paths, probe=False)
         array_bytes = max([state.block_bytes, *[await self._block_bytes(x) for x in members]])

@@ -6,7 +6,6 @@ from dataclasses import replace
 from functools import partial
 
 from mdcluster.core.model.changes import AdoptArray, NewMember
-from mdcluster.core.model.features import FIRST_FEATURE_LEVEL
 from mdcluster.core.model.ids import (
     ArrayId,
     DeviceId,
@@ -76,8 +75,7 @@ class Claims:
             if isinstance(error, BaseException):
                 raise error
         plains = [one for one in found if isinstance(one, PlainMember)]
-        level = self._disks.cluster().level if self._disks.cluster_uuid() else FIRST_FEATURE_LEVEL
-        change = plan_adoption(plains, name, level)
+        change = plan_adoption(plains, name)
         if force and (
             problem := check_for_newer_member(change, await self._disks.registry.scan(paths))
         ):

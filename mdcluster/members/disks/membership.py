@@ -44,7 +44,7 @@ class LostMemberError(MembersError):
 
 
 class _NoMark(Enum):
-    NOBODY = auto()  # The nodes are disconnected, or of an older release.
+    NOBODY = auto()  # The nodes are disconnected.
     NOT_NOW = auto()  # A node is slow, or cannot write to the member.
 
 

@@ -5,8 +5,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from mdcluster.control.forecast import first_few, if_any_fails
-from mdcluster.core.model.cures import Hint, mdcadm, steps_to_raise_level
-from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.rules.forecast.facts import Flaw, Provider, Remedy, Situation, difference_of
@@ -170,12 +169,6 @@ class Words:
         return reason.format(node=node, disks=disks) + detail, ends.format(node=node, it=it)
 
     def _old_facts(self, nodes: tuple[str, ...]) -> tuple[str, str]:
-        view = self._view
-        if not view.cluster.supports(Feature.FORECAST):
-            steps = steps_to_raise_level(view.to_upgrade, view.level_held_by)
-            ends = f"you {steps}" if steps else "the writer has raised the level"
-            level = Feature.FORECAST.level
-            return f"nodes check themselves only from feature level {level} on", ends
         reason = f"the checks of {first_few(nodes)} have no recent result"
         return reason, "those checks finish; if this lasts, see mdcadm --doctor"
 

@@ -8,7 +8,11 @@ import pytest
 
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, MAX_FEATURE_LEVEL
+from mdcluster.core.model.features import (
+    FIRST_FEATURE_LEVEL,
+    FLOOR_FEATURE_LEVEL,
+    MAX_FEATURE_LEVEL,
+)
 
 ROOT = Path(__file__).parents[3]
 SOURCES = {
@@ -17,7 +21,7 @@ SOURCES = {
     for file in (ROOT / top).rglob("*.py")
 }
 RAID_LEVELS = (0, 1, 10)  # An array's `level` is its RAID level, which may be compared freely.
-BOUNDS = ("FIRST_FEATURE_LEVEL", "MAX_FEATURE_LEVEL")
+BOUNDS = ("FLOOR_LEVEL", "FIRST_FEATURE_LEVEL", "FLOOR_FEATURE_LEVEL", "MAX_FEATURE_LEVEL")
 
 
 def is_fixed_level(node):
@@ -61,7 +65,7 @@ def is_constant(node):
         "level < TRUST_SINCE",
         "context.level >= re_add.SITES_FEATURE_LEVEL",
         "cluster.level < changes.SetWitness.SINCE",
-        "cluster.level < Feature.SITES.level",
+        "cluster.level < Feature.WITNESS_LOG.level",
     ],
 )
 def test_a_bare_gate_is_found(gate):
@@ -86,9 +90,20 @@ def test_the_source_asks_for_every_feature():
     assert used == set(Feature.__members__)
 
 
-def test_a_cluster_supports_a_feature_from_its_level_on():
+def test_only_gates_that_concern_a_cut_off_daemon_outlast_the_floor():
+    kept = {feature.name for feature in Feature if feature.level <= FLOOR_FEATURE_LEVEL}
+    assert kept == {
+        "SKIPPED_WITNESS_RENEWALS",
+        "WITNESS_LOG",
+        "TIMED_WATCHDOG_FEEDS",
+        "TIE_BREAK_BIDS",
+        "FITNESS_IN_TIES",
+    }, "delete the gate, or say in the table why it concerns a node that is not connected"
+
+
+def test_a_cluster_supports_a_feature_only_from_its_committed_level_on():
     for feature in Feature:
         assert FIRST_FEATURE_LEVEL < feature.level <= MAX_FEATURE_LEVEL
-        below, at = (ClusterState("", "", (), level=feature.level + x) for x in (-1, 0))
+        below, at = (ClusterState("uuid", "", (), level=feature.level + x) for x in (-1, 0))
         assert at.supports(feature)
         assert not below.supports(feature)

@@ -17,15 +17,12 @@ from mdcluster.control.verbs import (
     MemberStep,
     Scope,
     SyncActionName,
-    SyncSpeedArgs,
     Verb,
 )
 from mdcluster.core.model.array import MemberState, SyncKind
 from mdcluster.core.model.changes import Change, DryRunPlan, FailMember, PlannedChange
 from mdcluster.core.model.features import tag_of
 from mdcluster.daemon.checks import bundle
-from mdcluster.daemon.node_verbs import NodeVerbs
-from mdcluster.errors import RequestError
 from mdcluster.runtime import observe
 from mdcluster.status.differences import DisplayNames
 from mdcluster.status.dry_run import describe_plan
@@ -166,13 +163,6 @@ def test_the_reason_of_a_wait_does_not_begin_with_a_verb():
     reasons = list(_reasons_of_waits())
     assert len(reasons) > 30
     assert [text for text in reasons if re.match(r"(is|has|does|may|runs) ", text)] == []
-
-
-def test_a_daemon_that_is_too_old_is_named():
-    view = replace(kit.view(), levels=())
-    verbs = NodeVerbs(SimpleNamespace(methods={}), lambda: view, *[None] * 5)
-    with pytest.raises(RequestError, match="the daemon on n1 is too old"):
-        verbs.plan(SyncSpeedArgs("p", 1500))
 
 
 async def test_the_report_has_the_log_file_of_a_daemon_without_journald(tmp_path, monkeypatch):

@@ -59,7 +59,7 @@ def test_only_a_change_above_the_floor_waits_for_the_level(level):
     why = upgrade.why_needs_upgrade(
         (ChangeOfTheNextLevel(),), stored_at(level), lambda _: ["b", "c"], lambda _: {"c"}
     )
-    assert why == (
+    assert str(why) == (
         f"this needs feature level {NEXT}, and the cluster is at {level}; upgrade and start "
         "mdclusterd on b; remove [policy] feature_level_max and restart mdclusterd on c"
     )

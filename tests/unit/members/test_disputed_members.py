@@ -32,11 +32,10 @@ def array(request, tmp_path):
     return made
 
 
-@pytest.mark.parametrize(("level", "source"), [(7, 0), (8, 1)])
-def test_the_resync_of_a_forced_adoption_copies_the_best_member(array, level, source):
-    change = plan_adoption([read_plain_member(path, True) for path in array.paths], None, level)
+def test_the_resync_of_a_forced_adoption_copies_the_best_member(array):
+    change = plan_adoption([read_plain_member(path, True) for path in array.paths], None)
     state = state_after(None, change, runners=INCARNATIONS)
-    assert sync_sources(state) == {device(source)}
+    assert sync_sources(state) == {device(1)}
     state = state_after(state, changes.BeginSync(ARRAY, SyncKind.RESYNC))
     assert state_after(state, changes.EndSync(ARRAY, state.sync.serial, ())).lasting_trust is None
 

@@ -12,7 +12,8 @@ from mdcluster.config.identity import StateLock, load_or_create_identity
 from mdcluster.config.settings import parse_settings
 from mdcluster.core.messages import Heartbeat
 from mdcluster.core.model.array import LeaveRecord
-from mdcluster.core.model.cluster import Entry, HardState
+from mdcluster.core.model.cluster import Entry, HardState, Restart
+from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation
 from mdcluster.core.timing import digest
 from mdcluster.md.kernel.device.takeover_file import TakeoverFile, read_takeover_file
@@ -79,20 +80,25 @@ def test_everything_that_a_release_stored_opens(release, tmp_path):
     assert read_takeover_file(tmp_path / "notes") == TakeoverFile("array", 24, False, members)
 
 
-@pytest.mark.parametrize("level", [3, 4, 5, 6, 7, 8])
-def test_a_journal_keeps_its_format_until_the_level_rises(tmp_path, level):
-    unpack("bb6213a", tmp_path)
+@pytest.mark.parametrize("release", ["bb6213a", "fc30869", "4af4c283"])
+def test_a_journal_gets_the_floors_format_with_its_next_entry_and_keeps_its_level(
+    tmp_path, release
+):
+    unpack(release, tmp_path)
     store = Store.open(tmp_path / "state", fresh=False)
     store.append([HardStateRecord(HardState(9, None))])
-    assert store.path.read_bytes().startswith(b"mdcjrnl2 ")
+    assert store.path.read_bytes().startswith(b"mdcjrnl%d " % LEVELS[release])
     old = store.contents.entries[CLUSTER_KEY].entry
-    new = replace(old, version=old.version.next(9), state=replace(old.state, level=level))
+    # An older format would drop this optional field without an error.
+    state = replace(old.state, restarts=(Restart(Incarnation("node", "boot"), 2, 60_000),))
+    new = replace(old, version=old.version.next(9), state=state)
     store.append([EntryRecord(new, old.version)])
     store.close()
-    assert store.path.read_bytes().startswith(b"mdcjrnl%d " % level)
+    assert store.path.read_bytes().startswith(b"mdcjrnl%d " % FLOOR_FEATURE_LEVEL)
     again = Store.open(tmp_path / "state", fresh=False)
     again.close()
     assert again.contents == store.contents
+    assert again.contents.entries[CLUSTER_KEY].entry.state.level == LEVELS[release]
     assert len(again.contents.entries) == 2
 
 

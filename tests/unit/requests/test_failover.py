@@ -244,9 +244,8 @@ def test_a_stack_that_cannot_move_is_refused():
         new_config(typed("--mount=auto"), view(twin), STACK)
 
 
-def test_failover_needs_level_7():
-    with pytest.raises(RequestError, match="needs feature level 7"):
-        new_config(typed(""), view(level=6))
+def test_a_failover_needs_no_stored_level():
+    assert new_config(typed("--guest=web"), view(level=2)).services.guests == ("web",)
 
 
 def arguments(services):
@@ -419,8 +418,6 @@ def test_guests_take_the_open_volume_group_and_outlast_other_changes():
     seen = view(model.Failover(config), level=9)
     assert new_config(typed("--prefer=n1"), seen).services == config.services
     assert new_config(typed("--guest="), seen).services == replace(config.services, guests=())
-    with pytest.raises(RequestError, match="--guest needs feature level 9"):
-        new_config(args, view(level=8))
 
 
 def test_the_reports_name_a_guest_in_trouble_but_not_one_that_is_off():

@@ -73,12 +73,10 @@ def mounted(tmp_path):
     return find
 
 
-def configured(options, found=None, old=None, level=9):
+def configured(options, found=None, old=None):
     command = grammar.parse(["--failover", "data", *shlex.split(options)])
     args = FailoverArgs("id", "data", **failover.settings(command))
-    cluster = replace(
-        kit.CLUSTER, level=level, failovers=(Failover(FailoverConfig(old)),) if old else ()
-    )
+    cluster = replace(kit.CLUSTER, failovers=(Failover(FailoverConfig(old)),) if old else ())
     return new_config(args, replace(kit.view(DATA, LOGS), cluster=cluster), found).services
 
 
@@ -139,9 +137,6 @@ def test_a_bind_mount_whose_source_is_not_visible_is_named(mounted, mounts):
 def test_what_the_command_finds_by_itself_never_makes_it_fail(mounted):
     many = [f"md_data /s /opt/{n}{'x' * 150} relatime ext4 rw" for n in range(9)]
     assert configured("--mount=/srv/a", mounted(WHOLE, *many)).mount_points == ("/srv/a",)
-    assert not configured("--mount=/srv/a", mounted(WHOLE, BOUND), level=8).binds
-    with pytest.raises(RequestError, match="/var/lib/a needs feature level 9"):
-        configured("--mount=auto", mounted(WHOLE, BOUND), level=8)
 
 
 def test_an_array_without_a_directory_is_left_to_the_units(mounted):
@@ -194,12 +189,9 @@ def test_another_array_must_move_with_the_files_that_need_it(mounted):
     assert (local.remedy, local.prevents_start) == (Remedy.BY_HAND, True)
 
 
-def test_several_addresses_and_a_timer_need_level_9():
+def test_several_addresses_and_a_timer():
     services = configured("--address=192.0.2.1/24,fd00::1/64 --address=192.0.2.1/24 --unit=a.timer")
     assert (services.addresses, services.units) == (("192.0.2.1/24", "fd00::1/64"), ("a.timer",))
-    for options in ("--address=192.0.2.1/24,fd00::1/64", "--unit=a.timer"):
-        with pytest.raises(RequestError, match="needs feature level 9"):
-            configured(options, level=8)
 
 
 def test_the_dry_run_says_what_would_restart(mounted):

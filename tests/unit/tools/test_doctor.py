@@ -13,6 +13,7 @@ from mdcluster.control.checkup import Checkup, MemberPaths, PowerStatus, Topic, 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.forecast import ForecastState, ForecastStatus
 from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounters
+from mdcluster.control.monitors import MonitorsData
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole, QuorumInfo
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cluster import ClusterState, Voter
@@ -54,12 +55,6 @@ ADVISED = NodeCheckup(Checkup("b", 0, "0.5", advice=(*warnings(Topic.HOST, "slow
         (node("b"), examined("b", paths=1), 1, "warning: paths: b: r: other nodes have more"),
         (node("b"), examined("b", offset_ms=-9000), 1, "warning: clocks: the clock of a is 9 s"),
         (node("b", "0.6"), examined("b"), 1, "warning: versions: mdcluster differs: 0.5 on a and"),
-        (
-            node("b", "0.4", 4),
-            RefusedError(Verb.CHECKUP, Refusal(Code.FAILED, "no")),
-            2,
-            "error: versions: b: not exa",
-        ),
         (
             node("b"),
             RefusedError(Verb.CHECKUP, Refusal(Code.FAILED, "late")),
@@ -166,10 +161,10 @@ def test_latency_is_the_mean_between_two_readings():
 
 @pytest.mark.parametrize(
     ("refusal", "fencing_code", "doctor_code"),
-    [(Code.PERMISSION_DENIED, 0, 4), (Code.BAD_REQUEST, 0, 2), (Code.PREPARE_FAILED, 1, 2)],
+    [(Code.PERMISSION_DENIED, 0, 4), (Code.PREPARE_FAILED, 1, 2)],
 )
 def test_a_daemon_that_is_not_examined(tmp_path, monkeypatch, refusal, fencing_code, doctor_code):
-    """`--test-fencing` passes for a read-only user or an older daemon, but not a hung daemon."""
+    """`--test-fencing` passes for a read-only user, but not a hung daemon."""
     (tmp_path / "settings").write_text(AGENT)
     monkeypatch.setattr(fence_test, "SETTINGS_FILE", tmp_path / "settings")
     nodes = (node("a"), node("b"))
@@ -177,7 +172,8 @@ def test_a_daemon_that_is_not_examined(tmp_path, monkeypatch, refusal, fencing_c
         "c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, QuorumInfo(2, 2, 2), nodes
     )
     path = tmp_path / "control.sock"
-    with FakeDaemon(path, canned_handler({"status": status, "checkup": [Refusal(refusal, "no")]})):
+    replies = {"status": status, "checkup": [Refusal(refusal, "no")], "monitors": MonitorsData(())}
+    with FakeDaemon(path, canned_handler(replies)):
         assert mdcadm.main(["--test-fencing", f"--socket={path}"]) == fencing_code
         assert mdcadm.main(["--doctor", f"--socket={path}"]) == doctor_code
 

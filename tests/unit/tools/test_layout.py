@@ -73,7 +73,7 @@ def test_without_a_writer_each_report_begins_with_that_and_offers_no_change():
     status = STATUS._replace(writer="", waiting=(no_quorum,), **rating)
     for report in (
         cluster_text(status, Output(io.StringIO(), io.StringIO())),
-        str(list(health_problems(status, ()))),
+        str(list(health_problems(status))),
         detail_text(DETAIL._replace(**rating)),
         why_text(WhyData(status.problems)),
     ):

@@ -435,7 +435,8 @@ def test_all_reports_are_json_too(run: Run, path: Path) -> None:
 
 
 def test_detail_and_its_exit_codes(run: Run, path: Path) -> None:
-    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
+    degraded = {"detail": DETAIL._replace(health=Health.DEGRADED)}
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES | degraded)):
         assert run("-D data")[0] == 0
         assert run("-D data")[1].startswith("/dev/md/data:\n")
         assert run("-D /dev/md5")[1].startswith("/dev/md5:\n")  # Scripts expect the name they gave.
@@ -446,7 +447,9 @@ def test_detail_and_its_exit_codes(run: Run, path: Path) -> None:
         assert "   devices=" not in run("-Db -v data --no-devices")[1]
         assert run("-DY data")[1].startswith("MD_LEVEL=raid1\n")
     whole = tuple(one._replace(state=MemberStateName.IN_SYNC) for one in DETAIL.members[:2])
-    fine = {"detail": DETAIL._replace(members=whole, state=ArrayStateName.CLEAN)}
+    fine = {
+        "detail": DETAIL._replace(members=whole, state=ArrayStateName.CLEAN, health=Health.HEALTHY)
+    }
     with FakeDaemon(path, canned_handler(fine)):
         assert run("-Dt data")[0] == 0
     down = {"detail": DETAIL._replace(members=whole, state=ArrayStateName.INACTIVE)}
@@ -458,12 +461,11 @@ def test_detail_and_its_exit_codes(run: Run, path: Path) -> None:
 
 
 async def refuse_unless_run(request: Request, sink: ReplySink) -> None:
-    if request.args["run"]:
+    if request.args.get("run"):
         sink.done("")
     else:
-        sink.refused(
-            Refusal(Code.FAILED, f"/dev/sdb appears to contain swap space; {OVERWRITE_HINT}")
-        )
+        cause = "/dev/sdb appears to contain swap space"
+        sink.refused(Refusal(Code.NEEDS_CONFIRMATION, cause, OVERWRITE_HINT))
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,6 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.syncs import LastingTrust
@@ -58,11 +57,9 @@ def plan_import(images: Sequence[Image]) -> ImportPlan | Refusal:
     return ImportPlan(sources, are_equal, tuple(_risks(sources, whole)))
 
 
-def with_disputes(adopted: ArrayState, last: ArrayState, level: int) -> ArrayState:
+def with_disputes(adopted: ArrayState, last: ArrayState) -> ArrayState:
     """Add the damage and the trust of the last commit, or the adoption's resync would copy the
     first member blindly. That resync makes the copies equal, so the trust ends with it."""
-    if not Feature.LASTING_TRUST.exists_at(level):
-        return adopted  # A writer of an earlier release would compute another state.
     trusted = (m for m in adopted.in_sync if m.number == trusted_number(last))
     trusts = (LastingTrust(m.number, adopted.size_sectors, is_withdrawn=True) for m in trusted)
     return replace(

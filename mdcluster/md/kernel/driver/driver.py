@@ -132,9 +132,6 @@ class KernelDriver:
     def raises_block_size(self) -> bool:
         return kernel_version() < (6, 18)
 
-    def postpone_gates(self, until: Callable[[], bool]) -> None:
-        self._gates.may_create = until
-
     def committed(self, state: ArrayState) -> None:
         self._arrays.committed(state)
 
@@ -165,7 +162,7 @@ class KernelDriver:
 
     async def add_gates(self, array: ArrayId) -> None:
         await self._arrays[array].syncs.rewind_position()
-        await self._arrays[array].members.add_gates(may_create=self._gates.may_create())
+        await self._arrays[array].members.add_gates()
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
         await self._call(array, lambda it: it.roles.remove(device))

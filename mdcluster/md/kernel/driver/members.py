@@ -151,11 +151,11 @@ class Members:
             with suppress(WritesBlockedError):  # The next `activate` tries again.
                 await self._calls.run(partial(self._array.roles.vacate_role, member))
 
-    async def add_gates(self, *, may_create: bool) -> None:
+    async def add_gates(self) -> None:
         await self.end_redirects()
         await self.uncover_data()
         table, bad_blocks = self._array.table, self._array.bad_blocks
-        due = table.ungated_members if may_create else []
+        due = table.ungated_members
         if not (self._array.md.read_only or bad_blocks.repair_pending or self._data_may_differ):
             due += [m for m in bad_blocks.members_with_stale_entries() if m not in due]
         due = [m for m in due if not self._must_stay_attached(m.device)]

@@ -57,7 +57,7 @@ class ReadRedirects:
         table, geometry = self._array.table, self._array.md.geometry
         wrong, plan = distrusted(Copies(state)), {}
         # md cannot open a disk that a redirect holds, so the source must get a new gate.
-        gets_gate = table.uses_error_gates and table.gates and table.gates.may_create()
+        gets_gate = table.uses_error_gates and table.gates
         if self._is_unsupported or source.device in wrong or not (source.gate and gets_gate):
             return {}
         for member in (m for m in table.in_sync_members if m.device in wrong):

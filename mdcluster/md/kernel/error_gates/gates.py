@@ -476,7 +476,6 @@ class ErrorGates:
 
     def __init__(self, policy: GatePolicy, *, enabled: bool = True) -> None:
         self.policy, self.enabled = policy, enabled
-        self.may_create: Callable[[], bool] = lambda: True
         self._gates: dict[tuple[int, int], ErrorGate] = {}
         self._lock = threading.Lock()
         self._stop_fd: int | None = None

@@ -63,9 +63,8 @@ class MemberRoles:
             entry, path, number, member_dir, committed_in_sync=entry.state is MemberState.IN_SYNC
         )
         gates = self.table.gates
-        is_wanted = gates and self.table.uses_error_gates and gates.may_create()
         # md itself cannot open a disk that an earlier daemon's redirect holds.
-        if gates and (is_wanted or is_held_only_by_redirects(number)):
+        if gates and (self.table.uses_error_gates or is_held_only_by_redirects(number)):
             for unknown in filter(_is_gate, self.table.unknown_devices):
                 self._remove_unknown_device(unknown)
             member.gate = gates.create(Disk(path, number))

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.control import verbs
 from mdcluster.control.protocol import Reply, ReplyState, decode_daemon_line, encode
 from mdcluster.control.verbs import AssembleArgs, Verb, build_request, parse_args
 from mdcluster.core.messages import MESSAGES, PrepareReply
@@ -54,9 +53,8 @@ def test_the_code_survives_on_the_way_to_the_client():
     assert RequestError("no").refusal.code == "invalid"
 
 
-def test_a_request_omits_defaults_that_an_older_daemon_may_not_know(monkeypatch):
-    monkeypatch.setitem(verbs._OPTIONAL_ARG_COUNTS_IN_FIRST_RELEASE, AssembleArgs, 1)
+def test_a_request_omits_defaults_that_an_older_daemon_may_not_know():
     args = AssembleArgs("p", "data", run=True)
     request = build_request(1, Verb.ASSEMBLE, args)
-    assert request.args == {"proposal": "p", "array": "data", "devices": [], "run": True}
+    assert request.args == {"proposal": "p", "array": "data", "run": True}
     assert parse_args(request) == args

@@ -940,13 +940,10 @@ def test_gates_are_released_although_another_program_holds_md_s_lock(md, tmp_pat
     assert got_lock == [True]
 
 
-async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path, monkeypatch):
-    found, gates, upgraded = md.kernel_array(tmp_path), ErrorGates(GatePolicy()), Event()
-    found.table.gates, found.roles.reattach, found.admission.writes_allowed = (
-        gates,
-        MagicMock(),
-        True,
-    )
+async def test_missing_gates_are_reported_and_added_later(md, tmp_path, monkeypatch):
+    found, gates = md.kernel_array(tmp_path), ErrorGates(GatePolicy())
+    found.table.gates, found.roles.reattach = gates, MagicMock()
+    found.admission.writes_allowed = True
     driver = make_kernel_driver(
         lambda: None, takeover_dir=tmp_path, sysfs_root=tmp_path, gates=gates
     )
@@ -954,10 +951,7 @@ async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path
     found.assemble = lambda *_: None
     monkeypatch.setattr("mdcluster.md.kernel.driver.arrays.KernelArray", lambda *_, **__: found)
     await driver.assemble(array(), {}, 0, read_only=False)
-    driver.postpone_gates(until=upgraded.is_set)
-    await driver.add_gates(ARRAY)
     assert len(driver.ungated()) == 2 and not found.roles.reattach.called
-    upgraded.set()
     await driver.add_gates(ARRAY)
     assert found.roles.reattach.call_count == 2
 

@@ -280,7 +280,9 @@ async def test_stale_entries_stay_if_reads_would_reach_a_distrusted_member(
         state = replace(state, sync=repair)
     attached = [Mock(device=member.device) for member in state.members]
     hiding.reads.pinned, hiding.md.read_only = is_pinned, False
-    hiding.table.configure_mock(members={}, recovering_members=[], in_sync_members=attached)
+    hiding.table.configure_mock(
+        members={}, recovering_members=[], in_sync_members=attached, ungated_members=[]
+    )
     hiding.bad_blocks.configure_mock(
         repair_pending=False,
         hiding_members=frozenset(),
@@ -289,7 +291,7 @@ async def test_stale_entries_stay_if_reads_would_reach_a_distrusted_member(
     calls = AsyncMock()
     members = Members(hiding, calls, Mock(paused=False), Mock(current=None))
     members.committed(state)
-    await members.add_gates(may_create=False)
+    await members.add_gates()
     assert [attached.index(call.args[0].args[0]) for call in calls.run.call_args_list] == cleared
     hiding.bad_blocks.hiding_members = frozenset(member.device for member in attached)
     assert members.keeps_data_hidden == (not cleared)
@@ -345,7 +347,10 @@ async def is_first_reattached(parts, state, reason):
     first, calls = [Mock(device=state.members[0].device)], AsyncMock()
     parts.md.read_only = False
     parts.table.configure_mock(
-        members={}, recovering_members=[], in_sync_members=first, ungated_members=first
+        members={},
+        recovering_members=[],
+        in_sync_members=first,
+        ungated_members=[*first] if reason == "ungated" else [],
     )
     parts.bad_blocks.configure_mock(
         repair_pending=False,
@@ -354,7 +359,7 @@ async def is_first_reattached(parts, state, reason):
     )
     members = Members(parts, calls, Mock(paused=False), Mock(current=None))
     members.committed(state)
-    await members.add_gates(may_create=reason == "ungated")
+    await members.add_gates()
     return calls.run.called
 
 

@@ -25,6 +25,7 @@ from mdcluster.control.event_kinds import KINDS
 from mdcluster.control.failover import FailoverInfo
 from mdcluster.control.forecast import ForecastStatus
 from mdcluster.control.history import HistoryData, HistoryEntry
+from mdcluster.control.member_io import MemberIoData
 from mdcluster.control.protocol import EventLine, Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import NodeInfo, NodeRole, QuorumInfo
@@ -243,7 +244,7 @@ class DaemonReplies:
 
     def __init__(self) -> None:
         self.answers: dict[str, Any] = {
-            "member_io": ["an older daemon does not know this verb"],
+            "member_io": MemberIoData(),
             "status": STATUS_WITHOUT_WAITS,
             "mdstat": MdstatData(NAMED_ARRAYS),
             "arrays": ARRAYS,
@@ -320,7 +321,7 @@ def test_the_watch_starts_with_recent_history(path: Path) -> None:
     with world.daemon(path) as daemon, Terminal(watch_command(path)) as terminal:
         screen = terminal.until_screen(lambda text: "changed r" in text)
         assert "  12:00:00 a changed r: paused: no (requested by x@a)" in screen
-        asked = [one.args["after"] for one in daemon.requests if one.verb == "history"]
+        asked = [one.args.get("after", 0) for one in daemon.requests if one.verb == "history"]
         assert asked[1:] == [0]
         terminal.press(b"q")
         assert terminal.wait_exit() == 0

@@ -12,6 +12,7 @@ from mdcluster.control.arrays import (
     ArrayDetail,
     ArrayStateName,
     FailureInfo,
+    Health,
     MemberInfo,
     MemberStateName,
     SyncInfo,
@@ -20,7 +21,6 @@ from mdcluster.control.arrays import (
     WaitInfo,
 )
 from mdcluster.control.status import LinkInfo, WhyData
-from mdcluster.core.model.waits import WaitCause
 from mdcluster.tools.output import Output, duration, one_line
 from mdcluster.tools.render import cluster, detail
 from tests.unit.control.samples import DETAIL, MDSTAT, STATUS, SYNC
@@ -103,31 +103,27 @@ def test_detail_of_a_raid10_with_removed_members() -> None:
 
 
 @pytest.mark.parametrize(
-    ("states", "code"),
-    [("UUUU", 0), ("U_UU", 1), ("U__U", 1), ("__UU", 2), ("UU__", 2), ("UUU", 0), ("U_U", 1)],
-)
-def test_the_exit_codes_of_test(states: str, code: int) -> None:
-    assert detail.test_exit_code(raid10(states)) == code
-
-
-@pytest.mark.parametrize(
-    ("cause", "code"),
+    ("states", "health", "code"),
     [
-        (WaitCause.LEASE, 2),
-        (WaitCause.LEAVING, 2),
-        (WaitCause.LEFT, 2),
-        (WaitCause.PAUSED, 0),
-        (WaitCause.APPLY, 0),
+        ("UUUU", Health.HEALTHY, 0),
+        ("UUU", Health.HEALTHY, 0),
+        ("U_UU", Health.DEGRADED, 1),
+        ("U__U", Health.DEGRADED, 1),
+        ("U_U", Health.DEGRADED, 1),
+        ("__UU", Health.DEGRADED, 2),
+        ("UU__", Health.DEGRADED, 2),
+        ("UUUU", Health.BLOCKED, 2),
+        ("UUUU", None, 2),
     ],
 )
-def test_an_array_that_this_node_cannot_use_is_not_healthy(cause: WaitCause, code: int) -> None:
-    wait = WaitInfo("r", "some reason", cause=cause.value)
-    assert detail.test_exit_code(raid10("UUUU")._replace(waiting=(wait,))) == code
+def test_the_exit_codes_of_test(states: str, health: Health | None, code: int) -> None:
+    assert detail.test_exit_code(raid10(states)._replace(health=health)) == code
 
 
 def test_a_raid1_is_usable_with_one_member_and_not_without() -> None:
-    assert detail.test_exit_code(DETAIL) == 1
-    assert detail.test_exit_code(DETAIL._replace(members=DETAIL.members[1:])) == 2
+    degraded = DETAIL._replace(health=Health.DEGRADED)
+    assert detail.test_exit_code(degraded) == 1
+    assert detail.test_exit_code(degraded._replace(members=DETAIL.members[1:])) == 2
     assert detail.state_text(DETAIL._replace(members=())) == "active, FAILED, recovering"
 
 
@@ -135,7 +131,7 @@ def test_a_raid1_is_usable_with_one_member_and_not_without() -> None:
 def test_an_invalid_layout_does_not_raise(layout: int) -> None:
     array = raid10("UU", layout)
     detail.detail_text(array)
-    assert detail.test_exit_code(array) == 0
+    assert detail.test_exit_code(array._replace(health=Health.HEALTHY)) == 0
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,7 @@ Run = Callable[..., tuple[int, str, str]]
 
 
 async def paged(request: Request, sink: ReplySink) -> None:
-    found = [entry for entry in ENTRIES if entry.number > request.args["after"]]
+    found = [entry for entry in ENTRIES if entry.number > request.args.get("after", 0)]
     sink.done("", HistoryData(tuple(found[:PAGE]), 5, 8))
 
 
