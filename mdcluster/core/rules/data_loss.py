@@ -3,11 +3,10 @@
 from collections.abc import Container
 from dataclasses import replace
 
-from mdcluster.core.model.array import ArrayState, Member, MemberState
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Change, ForgetArray, ReleaseArray, SetSize
 from mdcluster.core.model.cures import mdcadm, size_option
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
@@ -19,11 +18,6 @@ def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[Devic
     return Copies(state, dict.fromkeys(devices, Evidence(DiskFinding.OVERWRITTEN, 0))).can_spare(
         device
     )
-
-
-def sectors_to_salvage(state: ArrayState, member: Member) -> Ranges:
-    """Return the sectors where a recovery would write poison over what may be the only copy."""
-    return unreadable_ranges(state) if member.state is MemberState.RECOVERING else ()
 
 
 def loss_warning(state: ArrayState, change: Change) -> str | None:

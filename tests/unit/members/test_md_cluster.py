@@ -13,7 +13,7 @@ NOTHING, DIRTY_CHUNKS, EVERYTHING = (None, ()), (None, (ADOPTED_BITMAP_SLOT,)), 
 
 def resync_needed(paths):
     change = plan_adoption([read_plain_member(path, force=False) for path in paths], None)
-    assert adoption_problem(change, ()) == "" and required_level(change) == 3
+    assert adoption_problem(change, ()) is None and required_level(change) == 3
     return change.state.resync_sectors, change.state.slots
 
 
