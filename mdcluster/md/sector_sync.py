@@ -7,7 +7,7 @@ from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, Member, SyncKind
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules.copies.permits import Permit
-from mdcluster.core.rules.copies.syncs import Loss, permit_after_saving
+from mdcluster.core.rules.copies.syncs import DoomedData, permit_after_saving
 from mdcluster.md.salvage import PAGE_SECTORS, failed_ranges, poison, sector_versions
 from mdcluster.md.scrub import ScrubRun
 from mdcluster.metadata.superblock import SECTOR
@@ -68,7 +68,9 @@ class SectorSync:
         ]
         return SectorPlan(writes, (), 0)
 
-    def _disputed_losses(self, member: Member, old: bytes | None, new: bytes) -> Iterator[Loss]:
+    def _disputed_losses(
+        self, member: Member, old: bytes | None, new: bytes
+    ) -> Iterator[DoomedData]:
         """Yield one loss for each disputed range, since every saved file counts towards a limit."""
         is_known, first = self._rules.holds_old_data(member), self._span[0]
         if old is None or old == new or self._is_foreign(member, old, new):
@@ -78,7 +80,7 @@ class SectorSync:
             if found := [at for at in starts if old[at : at + SECTOR] != new[at : at + SECTOR]]:
                 data = old[found[0] : found[-1] + SECTOR]
                 if is_known or not _is_zero(data):
-                    yield Loss(member.device, first + found[0] // SECTOR, data)
+                    yield DoomedData(member.device, first + found[0] // SECTOR, data)
 
     def _plan_by_sector(
         self,
@@ -139,18 +141,20 @@ class SectorSync:
     def _joined(self, column: _Column, span: Range) -> bytes:
         return b"".join(column[n - self._span[0]] or poison(n, n + 1) for n in range(*span))
 
-    def _losses(self, member: Member, old: _Column, new: _Column, wanted: Ranges) -> Iterator[Loss]:
+    def _losses(
+        self, member: Member, old: _Column, new: _Column, wanted: Ranges
+    ) -> Iterator[DoomedData]:
         """Yield the overwritten data that is in the `wanted` ranges, or has no other copy."""
         spans = ranges.union(
             (n, n + 1)
             for n, (before, after) in enumerate(zip(old, new, strict=True), self._span[0])
             if before not in (None, after) and (after is None or ranges.overlaps(wanted, n, n + 1))
         )
-        return (Loss(member.device, span[0], self._joined(old, span)) for span in spans)
+        return (DoomedData(member.device, span[0], self._joined(old, span)) for span in spans)
 
     def _target_losses(
         self, member: Member, old: _Column, new: _Column, written: Ranges
-    ) -> Iterator[Loss]:
+    ) -> Iterator[DoomedData]:
         is_known = self._rules.holds_old_data(member)
         if self._is_foreign(member, _zero_filled(old), _zero_filled(new)):
             return

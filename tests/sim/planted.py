@@ -48,7 +48,7 @@ from mdcluster.core.writer.commit.apply_progress import ApplyProgress
 from mdcluster.core.writer.commit.commits import Commits
 from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
 from mdcluster.core.writer.commit.outages import SuperblockOutages
-from mdcluster.core.writer.commit.pipeline import Pipeline, Stage, UnappliedCommit
+from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline, UnappliedCommit
 from mdcluster.core.writer.commit.round_planner import RoundPlanner
 from mdcluster.core.writer.joins import Joins
 from mdcluster.core.writer.reconciler import Reconciler
@@ -397,7 +397,11 @@ def _never_transfers(self: Reconciler, state: ArrayState) -> None:
 
 def _may_forget_at_once(self: ProposalEvaluator, change: ForgetArray) -> bool:
     pipeline = self._pipelines().get(change.array)
-    return pipeline is not None and pipeline.committed is not None and pipeline.stage is Stage.IDLE
+    return (
+        pipeline is not None
+        and pipeline.committed is not None
+        and pipeline.stage is CommitStage.IDLE
+    )
 
 
 def _fence_after(t: Timing, periods: int, grace_ms: int) -> int:

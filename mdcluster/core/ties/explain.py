@@ -11,7 +11,7 @@ from mdcluster.core.ties.waiver import sole_peer
 from mdcluster.core.ties.witness import WitnessVoter
 
 
-class Shortfall(NamedTuple):
+class MissingVotes(NamedTuple):
     """How many more hosts a quorum needs, with text for `mdcadm --why` on cause and remedy."""
 
     missing_hosts: int
@@ -21,7 +21,7 @@ class Shortfall(NamedTuple):
 
 def shortfall(
     env: Env, cluster: ClusterState, witness_voter: WitnessVoter, up: set[NodeId]
-) -> Shortfall | None:
+) -> MissingVotes | None:
     """Return the shortfall of votes, or None if the nodes in `up` can elect a writer."""
     votes, witness = votes_of(cluster), cluster.witness
     hosts = majority(len(votes)) - sum(vote in up for vote in votes)
@@ -31,12 +31,12 @@ def shortfall(
         name = next(voter.name for voter in cluster.voters if voter.node == peer)
         cure = mdcadm("--continue-without", name, node=env.name, risky=True)
         ends: str = Hint(f"; if {name} is powered off: ", cure)
-        return Shortfall(hosts, "; two nodes without a witness need each other", ends)
+        return MissingVotes(hosts, "; two nodes without a witness need each other", ends)
     if witness is None or not witness.votes:
-        return Shortfall(hosts)
+        return MissingVotes(hosts)
     if problem := witness_voter.problem:
         ends = ", or the witness is back" if witness.votes >= hosts else ""
-        return Shortfall(hosts, f"; the witness cannot be used: {problem}", ends)
+        return MissingVotes(hosts, f"; the witness cannot be used: {problem}", ends)
     if holder := witness_voter.lease_holder:
-        return Shortfall(hosts, f"; {holder} holds the lease on the witness")
-    return Shortfall(hosts - witness.votes) if hosts > witness.votes else None
+        return MissingVotes(hosts, f"; {holder} holds the lease on the witness")
+    return MissingVotes(hosts - witness.votes) if hosts > witness.votes else None

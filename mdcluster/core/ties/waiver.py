@@ -18,7 +18,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
 from mdcluster.core.quorum.election import Election, Role
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.writer.commit.commits import Commits
-from mdcluster.core.writer.commit.pipeline import Stage
+from mdcluster.core.writer.commit.pipeline import CommitStage
 from mdcluster.core.writer.current_term import CurrentTerm
 
 
@@ -96,7 +96,9 @@ class DeadPeerWaiver:
     def _acknowledge(self, commits: Commits, peer: NodeId) -> None:
         """Acknowledge stored entries in the dead peer's name, without listing it as a holder."""
         for pipeline in list(commits.pipelines.values()):
-            stored = pipeline.stage is Stage.REPLICATING and self._env.me.node in pipeline.acks
+            stored = (
+                pipeline.stage is CommitStage.REPLICATING and self._env.me.node in pipeline.acks
+            )
             if stored and pipeline.entry and self._applies_to(commits.previous_voters(pipeline)):
                 ack = ReplicateAck(self._stable_state.term, pipeline.key, pipeline.entry.version)
                 commits.on_replicate_ack(peer, ack)

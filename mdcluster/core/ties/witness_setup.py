@@ -23,7 +23,7 @@ from mdcluster.core.rules.cluster.witness_votes import next_step
 from mdcluster.core.ties.waiver import DeadPeerWaiver
 from mdcluster.core.ties.witness import WitnessVoter
 from mdcluster.core.writer.commit.commits import Commits
-from mdcluster.core.writer.commit.pipeline import Stage
+from mdcluster.core.writer.commit.pipeline import CommitStage
 from mdcluster.core.writer.current_term import CurrentTerm
 
 
@@ -110,7 +110,7 @@ class WitnessSetup:
         pipeline = commits.pipelines.get(CLUSTER_KEY)
         if own is None or pipeline is None:
             return
-        if pipeline.stage is not Stage.IDLE or pipeline.queue or self._waiver.peer:
+        if pipeline.stage is not CommitStage.IDLE or pipeline.queue or self._waiver.peer:
             return
         present = cluster.witness
         step = next_step(cluster, present if self._nodes_wanting_other_witness(own) else own.wanted)

@@ -25,7 +25,7 @@ from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
 from mdcluster.core.rules.sync import scrubs
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.writer.commit.commits import Commits
-from mdcluster.core.writer.commit.pipeline import Pipeline, Stage
+from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline
 from mdcluster.core.writer.failover.reconciler import FailoverReconciler
 from mdcluster.core.writer.joins import Joins
 from mdcluster.core.writer.memory import WriterMemory
@@ -118,7 +118,7 @@ class Reconciler:
         pipelines = self.unsettled_pipelines()
         if len(pipelines) <= ARRAYS_PER_MESSAGE_MAX + 1:
             return pipelines
-        return [pipeline for pipeline in pipelines if pipeline.stage is Stage.IDLE]
+        return [pipeline for pipeline in pipelines if pipeline.stage is CommitStage.IDLE]
 
     def unsettled_pipelines(self) -> list[Pipeline]:  # all but idle, healthy arrays
         steady = (
@@ -174,7 +174,7 @@ class Reconciler:
             self._joins.reconcile(state, able)
         if not self._detector.all_reported(state) or self._syncs.awaits_own_range(state.uuid):
             return
-        if pipeline.stage is not Stage.IDLE or pipeline.unapplied or pipeline.queue:
+        if pipeline.stage is not CommitStage.IDLE or pipeline.unapplied or pipeline.queue:
             return
         unwritten = dict(pipeline.superblock_errors)
         if takeover := self._memory.re_adder.next_takeover(state, unwritten):

@@ -10,7 +10,7 @@ from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, NodeId
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.upgrade import Upgrade
-from mdcluster.core.writer.commit.pipeline import Pipeline, Stage
+from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline
 
 
 class UpgradeReconciler:
@@ -42,7 +42,7 @@ class UpgradeReconciler:
     def next_step(self) -> Reconfigure | None:
         pipeline, cluster = self._cluster_pipeline(), self._stable_state.cluster
         busy = pipeline.queue or pipeline.proposal or pipeline.unapplied
-        if busy or pipeline.stage is not Stage.IDLE:
+        if busy or pipeline.stage is not CommitStage.IDLE:
             return None
         if cluster.next_timing:
             return (

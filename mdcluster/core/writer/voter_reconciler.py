@@ -16,7 +16,7 @@ from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.cluster.capacity import voter_limit_refusal
 from mdcluster.core.rules.cluster.votes import is_quorum
 from mdcluster.core.writer.commit.commits import Commits
-from mdcluster.core.writer.commit.pipeline import Stage
+from mdcluster.core.writer.commit.pipeline import CommitStage
 
 
 class VoterReconciler:
@@ -30,7 +30,7 @@ class VoterReconciler:
 
     def reconcile(self) -> None:
         pipeline = self._commits.pipelines.get(CLUSTER_KEY)
-        if pipeline is None or pipeline.committed is None or pipeline.stage is not Stage.IDLE:
+        if pipeline is None or pipeline.committed is None or pipeline.stage is not CommitStage.IDLE:
             return
         cluster = pipeline.committed.state
         if not isinstance(cluster, ClusterState) or pipeline.queue or pipeline.proposal:
@@ -43,7 +43,7 @@ class VoterReconciler:
         if change is None:
             return
         self._commits.propose_internal(change)
-        if pipeline.stage is Stage.IDLE:
+        if pipeline.stage is CommitStage.IDLE:
             self._resend_unacked_commits()
 
     def _resend_unacked_commits(self) -> None:

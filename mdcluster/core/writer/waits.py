@@ -20,7 +20,7 @@ from mdcluster.core.rules.snapshots import assignable_roles
 from mdcluster.core.rules.sync.unowned import is_sync_due
 from mdcluster.core.writer.commit.commits import Commits
 from mdcluster.core.writer.commit.evaluation import committed_state
-from mdcluster.core.writer.commit.pipeline import Pipeline, Stage
+from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline
 from mdcluster.core.writer.commit.round_planner import MissingDevices
 from mdcluster.core.writer.commit.rounds import Rounds
 from mdcluster.core.writer.joins import Joins
@@ -67,7 +67,7 @@ class WriterWaits:
 
     def _change_waits(self, pipeline: Pipeline) -> Iterator[Wait]:
         state = committed_state(pipeline)
-        if pipeline.stage is not Stage.IDLE:
+        if pipeline.stage is not CommitStage.IDLE:
             yield self._stage_wait(pipeline)
         for device, verdict in (
             pipeline.superblock_errors if isinstance(state, ArrayState) and state.running else ()
@@ -87,7 +87,7 @@ class WriterWaits:
 
     def _stage_wait(self, pipeline: Pipeline) -> Wait:
         me = (self._env.name,)
-        if pipeline.stage is Stage.REPLICATING:
+        if pipeline.stage is CommitStage.REPLICATING:
             have = {self._env.name_of(voter) for voter in pipeline.acks}
             voters = self._commits.previous_voters(pipeline).voters
             without = tuple(
@@ -99,7 +99,7 @@ class WriterWaits:
             return Wait(
                 pipeline.key, WaitCause.QUORUM, text, without, "a quorum has stored the change"
             )
-        if pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+        if pipeline.stage is CommitStage.WRITING_SUPERBLOCKS:
             if pipeline.stall_reason:
                 text = f"{pipeline.stage}: {pipeline.stall_reason}"
                 return Wait(pipeline.key, WaitCause.SUPERBLOCKS, text, me, ENDS_WHEN_FIXED_TEXT)

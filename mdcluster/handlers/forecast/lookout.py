@@ -19,7 +19,14 @@ from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of, is_candidate
 from mdcluster.core.rules.forecast.facts import Situation
 from mdcluster.core.rules.forecast.forecast import planned_move, why_quorum_needs
-from mdcluster.core.rules.forecast.outcomes import Cause, Loss, LossKind, Obstacle, Outcome, Verdict
+from mdcluster.core.rules.forecast.outcomes import (
+    Loss,
+    LossKind,
+    Obstacle,
+    Outcome,
+    OutcomeCause,
+    Verdict,
+)
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers.forecast.monitor import ForecastMonitor, compute, is_small
 from mdcluster.handlers.node_access import NodeAccess
@@ -99,7 +106,7 @@ class Lookout:
         return [*_lost_candidates(before, after), *await self._worsenings(before, after)]
 
     async def _worsenings(
-        self, before: Situation, after: Situation, told: Sequence[Cause] = ()
+        self, before: Situation, after: Situation, told: Sequence[OutcomeCause] = ()
     ) -> list[str]:
         if before == after:
             return []

@@ -103,7 +103,7 @@ class MemberWriter:
         except (WriteGateClosedError, errors.NewerCommitError):
             raise
         except errors.AdoptedByOtherClusterError as error:
-            return verdicts.AdoptedElsewhere(str(error))
+            return verdicts.OwnedElsewhere(str(error))
         except IoTimeoutError as error:
             return verdicts.Unreachable(str(error))
         except errors.OverwrittenError as error:

@@ -131,7 +131,7 @@ class DiskEffects:
         if any(isinstance(one, verdicts.Overwritten) for one in found):
             # A member may have been overwritten. The periodic check may be many seconds away.
             await self._ownership.check_for_adoption(ArrayId(entry.key))
-        if adopted := [one for one in found if isinstance(one, verdicts.AdoptedElsewhere)]:
+        if adopted := [one for one in found if isinstance(one, verdicts.OwnedElsewhere)]:
             self._ownership.on_adopted(ArrayId(entry.key), adopted[0].message)
         self._driver.note_unwritable(ArrayId(entry.key), dict(failed))
         if failed and await self._ownership.is_preempted():

@@ -11,11 +11,11 @@ from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.forecast.facts import Situation
 from mdcluster.core.rules.forecast.forecast import forecast
 from mdcluster.core.rules.forecast.outcomes import (
-    Cause,
     Loss,
     LossKind,
     Obstacle,
     Outcome,
+    OutcomeCause,
     Shortfall,
     Verdict,
 )
@@ -62,7 +62,7 @@ def _waits(found: Iterable[Shortfall], cause: WaitCause, words: Words) -> Iterat
 
 
 def worsenings(
-    before: Situation, after: Situation, words: Words, told: Iterable[Cause] = ()
+    before: Situation, after: Situation, words: Words, told: Iterable[OutcomeCause] = ()
 ) -> list[str]:
     """Return a warning, in texts from `words`, for each harm that the loss of a host, disk or other
     part would do in `after`, but not in `before`.

@@ -9,7 +9,14 @@ from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.rules.forecast.facts import Flaw, Provider, Remedy, Situation, difference_of
-from mdcluster.core.rules.forecast.outcomes import Cause, Loss, LossKind, Obstacle, Outcome, Verdict
+from mdcluster.core.rules.forecast.outcomes import (
+    Loss,
+    LossKind,
+    Obstacle,
+    Outcome,
+    OutcomeCause,
+    Verdict,
+)
 from mdcluster.core.view import NodeView
 from mdcluster.status.remembered import clearing_cure
 
@@ -46,7 +53,7 @@ class ForecastFinding:
     """One cause of bad outcomes in a forecast, with all the losses (such as the failure of a host
     or a link), arrays and disks that it concerns."""
 
-    cause: Cause
+    cause: OutcomeCause
     stops: bool
     losses: dict[Loss, None] = field(default_factory=dict)
     arrays: dict[ArrayId, None] = field(default_factory=dict)
@@ -86,7 +93,7 @@ class Words:
             by_kind.setdefault(loss.kind, []).append(loss.name)
         return [self.loss(kind, names, _LOSS_SUBJECTS) for kind, names in by_kind.items()]
 
-    def key(self, cause: Cause) -> Hashable:
+    def key(self, cause: OutcomeCause) -> Hashable:
         """Return a key for grouping causes. Causes with equal keys share one explanation."""
         if cause.by_hand:
             return cause.obstacle, self.key(cause.by_hand)
@@ -148,7 +155,7 @@ class Words:
             return self._unrecorded(cause, next(iter(finding.arrays)))
         return _explain(cause, self.array(next(iter(finding.arrays))))
 
-    def _unrecorded(self, cause: Cause, array: ArrayId) -> tuple[str, str]:
+    def _unrecorded(self, cause: OutcomeCause, array: ArrayId) -> tuple[str, str]:
         failover = failover_of(self._situation.cluster, array)
         difference = failover and difference_of(self._situation, failover)
         reason = f"the failover differs from its record on {cause.nodes[0]}: {cause.detail}"
@@ -172,7 +179,7 @@ class Words:
         reason = f"the checks of {first_few(nodes)} have no recent result"
         return reason, "those checks finish; if this lasts, see mdcadm --doctor"
 
-    def _no_fence(self, cause: Cause, devices: list[DeviceId]) -> tuple[str, str]:
+    def _no_fence(self, cause: OutcomeCause, devices: list[DeviceId]) -> tuple[str, str]:
         if _is_lack_of_method(cause):
             facts = self._situation.facts.get(writer := cause.nodes[0])
             return _lack_of_method(writer, {x.provider for x in facts.fencing} if facts else set())
@@ -182,7 +189,7 @@ class Words:
         return reason, "that is fixed; see mdcadm --doctor"
 
 
-def no_quorum(cause: Cause) -> str:
+def no_quorum(cause: OutcomeCause) -> str:
     """Return why the remaining nodes would have no quorum."""
     if cause.obstacle is not Obstacle.NO_QUORUM:
         return _explain(cause, "")[0]
@@ -191,7 +198,7 @@ def no_quorum(cause: Cause) -> str:
     return f"{first_few(cause.nodes)} {'are' if cause.nodes[1:] else 'is'} down"
 
 
-def _seen_failure(cause: Cause, array: str) -> tuple[str, str]:
+def _seen_failure(cause: OutcomeCause, array: str) -> tuple[str, str]:
     node = cause.nodes[-1]
     if cause.obstacle is Obstacle.NO_FENCE:
         reason, proof = f"the last attempt to fence {node}", mdcadm("--fence-drill", node)
@@ -202,7 +209,7 @@ def _seen_failure(cause: Cause, array: str) -> tuple[str, str]:
     return f"{reason} has failed: {cause.detail}", ends
 
 
-def _is_lack_of_method(cause: Cause) -> bool:
+def _is_lack_of_method(cause: OutcomeCause) -> bool:
     is_unexplained = not (cause.detail or cause.devices or cause.was_seen)
     return cause.obstacle is Obstacle.NO_FENCE and is_unexplained
 
@@ -221,7 +228,7 @@ def _lack_of_method(writer: str, providers: set[Provider]) -> tuple[str, str]:
     return "no configured fencing method would work", "you set up another method in [fence]"
 
 
-def _explain(cause: Cause, array: str) -> tuple[str, str]:
+def _explain(cause: OutcomeCause, array: str) -> tuple[str, str]:
     nodes, fixed = first_few(cause.nodes), "that is fixed"
     widen = Hint("you make every voter a candidate: ", mdcadm("--failover", array, "--candidates="))
     undrain = Hint("you run ", mdcadm("--undrain", *cause.nodes[:1]))

@@ -9,9 +9,10 @@ from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.status import WhyData
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.model.refusal_texts import parse_refusal
 from mdcluster.core.writer.waits import fencing_hint
 from mdcluster.handlers.health_monitor import with_paths_in_advice
-from mdcluster.requests.names import replace_uuids_with_paths
+from mdcluster.requests.names import replace_uuids_with_paths, reworded
 from mdcluster.status.wait_ages import with_cures
 from mdcluster.tools.layout import message_lines
 from mdcluster.tools.output import Output
@@ -44,7 +45,7 @@ def test_text_wraps_and_commands_stay_whole():
 
 
 def test_a_text_that_was_cut_before_its_command_is_kept():
-    text = Refusal(Code.BUSY, "busy; run mdcadm --wa", cures=(mdcadm("--wait", "data"),))
+    text = Hint.received("busy; run mdcadm --wa", (mdcadm("--wait", "data"),))
     assert lines_of(text) == ["x: busy; run mdcadm --wa"]
 
 
@@ -52,11 +53,11 @@ def test_a_text_that_was_cut_before_its_command_is_kept():
 def test_a_shell_takes_the_path_in_a_command_as_one_word(path):
     cure = mdcadm("r", "--fail", DISK).then("r", "--remove", DISK)
     refusal = Refusal(Code.BUSY, f"{DISK} is busy", Hint("run ", cure, ", or wait"))
-    text = replace_uuids_with_paths(refusal, (), {DISK: path}, {})
-    received = Refusal(text.code, str(text), cures=text.cures)
+    shown = reworded(refusal, lambda text: replace_uuids_with_paths(text, (), {DISK: path}, {}))
+    text, received = shown.text, parse_refusal(shown.code, str(shown), shown.cures).text
     assert lines_of(received) == lines_of(text)
     cause, fail, remove, rest = lines_of(text, 0)
-    assert (cause, rest, text.cures) == (f"x: {path} is busy; run:", "  or wait", (cure,))
+    assert (cause, rest, shown.cures) == (f"x: {path} is busy; run:", "  or wait", (cure,))
     assert shlex.split(fail) == ["mdcadm", "r", "--fail", path]
     assert shlex.split(remove) == ["mdcadm", "r", "--remove", path]
 

@@ -30,7 +30,7 @@ Versions = Sequence[tuple[Member, bytes | None]]
 """One sector's data on each of these members. None means that it cannot be read."""
 
 
-class Loss(NamedTuple):
+class DoomedData(NamedTuple):
     """A member's data, from an array sector on, that a write is about to destroy."""
 
     device: DeviceId
@@ -184,7 +184,7 @@ class SyncRules:
 
 
 def permit_after_saving(
-    losses: Iterable[Loss], save: Callable[[DeviceId, int, bytes], None]
+    losses: Iterable[DoomedData], save: Callable[[DeviceId, int, bytes], None]
 ) -> Permit:
     """Permit the writes that cause these losses. `save` raises if the writes must wait."""
     for loss in losses:

@@ -36,7 +36,7 @@ class Overwritten(_Verdict):
 
 @final
 @dataclass(frozen=True, slots=True)
-class AdoptedElsewhere(_Verdict):
+class OwnedElsewhere(_Verdict):
     """Another cluster owns the member."""
 
 
@@ -46,5 +46,5 @@ class StillClaimed(_Verdict):
     """A former writer claimed the disk, and its writes may still arrive."""
 
 
-WriteVerdict = Unreachable | Unusable | Overwritten | AdoptedElsewhere | StillClaimed
+WriteVerdict = Unreachable | Unusable | Overwritten | OwnedElsewhere | StillClaimed
 FailedWrites = tuple[tuple[DeviceId, WriteVerdict], ...]

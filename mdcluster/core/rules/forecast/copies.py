@@ -8,7 +8,7 @@ from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId, Inca
 from mdcluster.core.rules.copies.views import misplaced_nodes
 from mdcluster.core.rules.forecast.facts import Flaw, MemberDefect
 from mdcluster.core.rules.forecast.index import Index
-from mdcluster.core.rules.forecast.outcomes import Cause, Obstacle
+from mdcluster.core.rules.forecast.outcomes import Obstacle, OutcomeCause
 from mdcluster.core.rules.geometry import mirror_sets, survives_without
 
 _CURRENT = replace(ZERO_VERSION, term=1)
@@ -34,7 +34,9 @@ def with_failed(state: ArrayState, failed: Set[DeviceId]) -> ArrayState:
     return state
 
 
-def unreachable(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> Cause | None:
+def unreachable(
+    index: Index, node: str, state: ArrayState, gone: Set[DeviceId]
+) -> OutcomeCause | None:
     """Return a cause that names the members, apart from `gone`, that the node cannot read or sees
     only as an old copy (a clone in place of the member). They would fail if it used the array.
     Return None if there are none."""
@@ -44,7 +46,7 @@ def unreachable(index: Index, node: str, state: ArrayState, gone: Set[DeviceId])
 
 def start_refusal(
     index: Index, node: str, state: ArrayState, gone: Set[DeviceId], peers: Set[str]
-) -> Cause | None:
+) -> OutcomeCause | None:
     """Return why the node could not start the array even degraded, or None if it could.
     `gone` has the members that are lost anyway, and `peers` the nodes that are still connected."""
     devices = devices_left(state, gone)
@@ -75,7 +77,7 @@ def _view(index: Index, node: str, devices: list[DeviceId]) -> dict[DeviceId, Co
     }
 
 
-def lack(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> Cause | None:
+def lack(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> OutcomeCause | None:
     """Return a cause that names the members, apart from `gone`, that the node cannot use, if no
     full copy is left without them and `gone`.
 
@@ -85,8 +87,8 @@ def lack(index: Index, node: str, state: ArrayState, gone: Set[DeviceId]) -> Cau
     return missing if missing and not has_copy(state, {*gone, *missing.devices}) else None
 
 
-def _cause(node: str, defects: list[MemberDefect]) -> Cause | None:
+def _cause(node: str, defects: list[MemberDefect]) -> OutcomeCause | None:
     if not defects:
         return None
     devices = tuple(dict.fromkeys(one.device for one in defects))
-    return Cause(Obstacle.UNUSABLE_COPY, (node,), devices, defects[0].detail)
+    return OutcomeCause(Obstacle.UNUSABLE_COPY, (node,), devices, defects[0].detail)

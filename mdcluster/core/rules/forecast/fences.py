@@ -10,7 +10,7 @@ from mdcluster.core.rules.failover.lifecycle import takeover_delay_ms
 from mdcluster.core.rules.forecast.cables import VARIANTS
 from mdcluster.core.rules.forecast.facts import FenceMethod, Flaw, Provider
 from mdcluster.core.rules.forecast.index import Index
-from mdcluster.core.rules.forecast.outcomes import Cause, Loss, LossKind, Obstacle
+from mdcluster.core.rules.forecast.outcomes import Loss, LossKind, Obstacle, OutcomeCause
 from mdcluster.core.rules.forecast.quorum import (
     Term,
     failing_members,
@@ -33,7 +33,7 @@ class FenceResult:
     """How far the fencing of one lost node gets, and when.
     Times count from the loss, and None means never."""
 
-    cause: Cause  # what to report if a needed time is None
+    cause: OutcomeCause  # what to report if a needed time is None
     fenced_ms: int | None = None
     reset_ms: int | None = None  # the node completes no more writes, but some may still land
     locked_out_ms: Mapping[ArrayId, int] = field(default_factory=dict)
@@ -112,7 +112,7 @@ class Fences:
         if node not in index.alive:
             return self._failure(node, f"{node} is down, and has not been fenced so far")
         if writer in index.without_facts:
-            return FenceResult(Cause(Obstacle.OLD_FACTS, (writer,)), fenced_ms=0)
+            return FenceResult(OutcomeCause(Obstacle.OLD_FACTS, (writer,)), fenced_ms=0)
         results = [self._try(node, method) for method in index.facts[writer].fencing]
         causes = (one.cause for one in results if one.cause.detail or one.cause.devices)
         return FenceResult(
@@ -124,7 +124,9 @@ class Fences:
         )
 
     def _failure(self, node: str, detail: str = "", *devices: DeviceId) -> FenceResult:
-        return FenceResult(Cause(Obstacle.NO_FENCE, (self._term.writer, node), devices, detail))
+        return FenceResult(
+            OutcomeCause(Obstacle.NO_FENCE, (self._term.writer, node), devices, detail)
+        )
 
     def _try(self, node: str, method: FenceMethod) -> FenceResult:
         situation, elected_ms = self._index.situation, self._term.elected_ms

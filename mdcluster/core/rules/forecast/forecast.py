@@ -26,12 +26,12 @@ from mdcluster.core.rules.forecast.facts import Situation, difference_of
 from mdcluster.core.rules.forecast.fences import Fences, released_ms
 from mdcluster.core.rules.forecast.index import Index
 from mdcluster.core.rules.forecast.outcomes import (
-    Cause,
     Forecast,
     Loss,
     LossKind,
     Obstacle,
     Outcome,
+    OutcomeCause,
     Verdict,
 )
 from mdcluster.core.rules.forecast.successor import Succession, Takeover, obstacle_by_hand
@@ -86,7 +86,7 @@ def planned_move(situation: Situation, failover: model.Failover, target: str = "
     index = Index(situation)
     owner = index.name_of(failover.ownership.owner) if failover.ownership else ""
     if any(array not in situation.arrays for array in failover.arrays):
-        return _stop(Cause(Obstacle.NO_COPY))
+        return _stop(OutcomeCause(Obstacle.NO_COPY))
     states = [situation.arrays[array] for array in failover.arrays]
     if target and target == owner:
         return Outcome(Verdict.CONTINUES, 0, (owner,), min(copies.count(x, ()) for x in states))
@@ -95,28 +95,28 @@ def planned_move(situation: Situation, failover: model.Failover, target: str = "
     # A move by command also tries the nodes on which a start has failed before.
     failover = replace(failover, failures=(), earlier_failures=0, failed_starts=())
     takeover = Succession(index, failover, quorum.Side(index.alive), set()).among(nodes)
-    if isinstance(takeover, Cause):
+    if isinstance(takeover, OutcomeCause):
         return _stop(takeover)
     if takeover.node in index.without_facts:
         return _unknown([takeover.node])
     outcomes = _as_recorded(situation, failover, owner, [_moved(x, takeover, 0) for x in states])
-    if isinstance(outcomes, Cause):
+    if isinstance(outcomes, OutcomeCause):
         return _stop(outcomes)
     return min(outcomes, key=lambda one: (one.cause is None, one.copies))
 
 
-def why_quorum_needs(situation: Situation, node: str) -> Cause | None:
+def why_quorum_needs(situation: Situation, node: str) -> OutcomeCause | None:
     """Return why the others could elect no writer without this live voter, or None if they can."""
     index, loss = Index(situation), Loss(LossKind.HOST, node)
     if node not in index.alive:
         return None
     terms = quorum.possible_terms(index, loss, quorum.sides_after(index, loss))
-    return terms if isinstance(terms, Cause) else None
+    return terms if isinstance(terms, OutcomeCause) else None
 
 
 def _as_recorded(
     situation: Situation, failover: model.Failover, owner: str, moves: list[Outcome]
-) -> list[Outcome] | Cause:
+) -> list[Outcome] | OutcomeCause:
     """Adapt `moves`, the outcome of a move for each of the failover's arrays, if the failover on
     `owner` differs from its stored settings.
 
@@ -125,7 +125,7 @@ def _as_recorded(
     """
     if (difference := difference_of(situation, failover)) is None:
         return moves
-    cause = Cause(Obstacle.UNRECORDED, (owner,), (), difference.detail)
+    cause = OutcomeCause(Obstacle.UNRECORDED, (owner,), (), difference.detail)
     return cause if difference.prevents_start else [replace(one, cause=cause) for one in moves]
 
 
@@ -192,17 +192,19 @@ class _Futures:
         terms = quorum.possible_terms(index, loss, sides)
         self._without_facts = [name for side in sides for name in side.nodes & index.without_facts]
         self._futures = (
-            terms if isinstance(terms, Cause) else [_Future(index, loss, term) for term in terms]
+            terms
+            if isinstance(terms, OutcomeCause)
+            else [_Future(index, loss, term) for term in terms]
         )
 
     def worst(self, states: list[ArrayState]) -> list[Outcome]:
         """Return each array's worst outcome of the loss, under any writer that could be elected.
         `states` is either one array, or all arrays of one failover."""
-        if isinstance(self._futures, Cause):
+        if isinstance(self._futures, OutcomeCause):
             return [_stop(self._futures)] * len(states)
         results = [future.outcomes(states) for future in self._futures]
-        possible = [one for one in results if not isinstance(one, Cause)]
-        if cause := next((one for one in results if isinstance(one, Cause)), None):
+        possible = [one for one in results if not isinstance(one, OutcomeCause)]
+        if cause := next((one for one in results if isinstance(one, OutcomeCause)), None):
             return [Outcome(Verdict.STOPS, cause=cause, is_worst_case=bool(possible))] * len(states)
         if self._without_facts:
             return [_unknown(self._without_facts)] * len(states)
@@ -220,9 +222,9 @@ class _Future:
         self._stranded = _stranded_owners(index, term.side)
         self._loses_quorum = not quorum.outlasts(index, loss, term.side, self._stranded.keys())
 
-    def outcomes(self, states: list[ArrayState]) -> list[Outcome] | Cause:
+    def outcomes(self, states: list[ArrayState]) -> list[Outcome] | OutcomeCause:
         outcomes = self._before_other_takeovers(states)
-        if isinstance(outcomes, Cause) or outcomes[0].verdict is not Verdict.MOVES:
+        if isinstance(outcomes, OutcomeCause) or outcomes[0].verdict is not Verdict.MOVES:
             return outcomes
         queue_ms = queues.takeovers_ms(self._arrays_by_successor[outcomes[0].nodes[0]])
         return [replace(one, time_ms=one.time_ms + queue_ms) for one in outcomes]
@@ -232,7 +234,7 @@ class _Future:
         index, counts = self._index, Counter[str]()
         for arrays in {failover.arrays for failover in index.failovers.values()}:
             outcomes = self._before_other_takeovers([index.in_use[array] for array in arrays])
-            if not isinstance(outcomes, Cause):
+            if not isinstance(outcomes, OutcomeCause):
                 counts.update(one.nodes[0] for one in outcomes if one.verdict is Verdict.MOVES)
         return counts
 
@@ -240,12 +242,12 @@ class _Future:
     def _other_failures_ms(self) -> int:
         return queues.failures_ms(self._index, self._term.side.nodes, self._term.side.lost)
 
-    def _before_other_takeovers(self, states: list[ArrayState]) -> list[Outcome] | Cause:
+    def _before_other_takeovers(self, states: list[ArrayState]) -> list[Outcome] | OutcomeCause:
         index, side = self._index, self._term.side
         devices = {member.device for state in states for member in state.writable}
         lost = devices & side.lost
         if lost and not all(copies.has_copy(state, lost) for state in states):
-            return Cause(Obstacle.NO_COPY)
+            return OutcomeCause(Obstacle.NO_COPY)
         if self._loses_quorum:
             return next(iter(self._stranded.values()))
         users = {index.name_of(one) for state in states for one in state.running}
@@ -264,7 +266,7 @@ class _Future:
         slowest = max(outcomes, key=lambda one: one.time_ms)
         return [replace(x, verdict=slowest.verdict, time_ms=slowest.time_ms) for x in outcomes]
 
-    def _why_not_served(self, state: ArrayState, staying: list[str]) -> Cause | None:
+    def _why_not_served(self, state: ArrayState, staying: list[str]) -> OutcomeCause | None:
         """Return why the array's applications would stop although the nodes in `staying` still have
         the array active, or None.
 
@@ -275,7 +277,7 @@ class _Future:
         index, failover = self._index, self._index.failovers.get(state.uuid)
         for one in () if self._term.side.has_carrier else index.facts[staying[0]].unfit:
             if failover and one.group == failover.key:
-                return Cause(Obstacle.UNFIT, (staying[0],), (), one.detail)
+                return OutcomeCause(Obstacle.UNFIT, (staying[0],), (), one.detail)
         # A node that cannot store a commit of one array is fenced, and so loses all of them.
         cause = self._term.stall or quorum.unstorable(index, staying)
         return (
@@ -309,14 +311,14 @@ class _Future:
         if gone and (stall := quorum.unrecorded_failure(self._index, self._term, state, gone)):
             return _stop(stall)
         pause_ms = self._pause_ms(state, staying, silent, gone)
-        if isinstance(pause_ms, Cause):
+        if isinstance(pause_ms, OutcomeCause):
             return _stop(pause_ms)
         verdict = Verdict.PAUSES if pause_ms else Verdict.CONTINUES
         return Outcome(verdict, pause_ms, tuple(staying), copies.count(state, gone), cause)
 
     def _pause_ms(
         self, state: ArrayState, staying: list[str], silent: list[str], gone: set[DeviceId]
-    ) -> int | Cause:
+    ) -> int | OutcomeCause:
         situation, elected_ms = self._index.situation, self._term.elected_ms
         # A lease is up to two heartbeats old when the writer is lost.
         lease_ms = situation.timing.io_lease_ms - 2 * situation.timing.heartbeat_ms
@@ -342,14 +344,14 @@ class _Future:
 
     def _take_over(
         self, states: list[ArrayState], owners: list[str], lost: set[DeviceId]
-    ) -> list[Outcome] | Cause:
+    ) -> list[Outcome] | OutcomeCause:
         index, term = self._index, self._term
         failover = index.failovers.get(states[0].uuid)
         if failover and failover.mode is model.Mode.SUSPENDED:
-            return Cause(Obstacle.SUSPENDED)
+            return OutcomeCause(Obstacle.SUSPENDED)
         if not failover or failover.mode is not model.Mode.AUTOMATIC:
             by_hand = obstacle_by_hand(index, states[0], term.side)
-            return Cause(Obstacle.NO_FAILOVER, tuple(owners), by_hand=by_hand)
+            return OutcomeCause(Obstacle.NO_FAILOVER, tuple(owners), by_hand=by_hand)
         if term.stall:
             return term.stall
         fence = self._fences.of(owners[0])
@@ -358,7 +360,7 @@ class _Future:
             failover, cause=model.Cause.HOST_LOST, former_owner=owners[0], failed_move=""
         )
         takeover = Succession(index, failover, term.side, failed).among(term.side.nodes)
-        if isinstance(takeover, Cause):
+        if isinstance(takeover, OutcomeCause):
             return takeover
         if fence.fenced_ms is None:
             return fence.cause
@@ -370,7 +372,7 @@ class _Future:
         return _as_recorded(index.situation, failover, owners[0], outcomes)
 
 
-def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, Cause]:
+def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, OutcomeCause]:
     """Return a cause, by the owner's name, for each owner of an automatic failover that reaches no
     full copy although another candidate on `side` does. `side` has the nodes that still hear each
     other after the loss.
@@ -404,9 +406,9 @@ def _worst(outcomes: tuple[Outcome, ...]) -> Outcome:
     return replace(slowest, copies=poorest.copies, cause=poorest.cause, is_worst_case=True)
 
 
-def _stop(cause: Cause) -> Outcome:
+def _stop(cause: OutcomeCause) -> Outcome:
     return Outcome(Verdict.STOPS, cause=cause)
 
 
 def _unknown(nodes: list[str]) -> Outcome:
-    return Outcome(Verdict.UNKNOWN, cause=Cause(Obstacle.OLD_FACTS, tuple(sorted(nodes))))
+    return Outcome(Verdict.UNKNOWN, cause=OutcomeCause(Obstacle.OLD_FACTS, tuple(sorted(nodes))))

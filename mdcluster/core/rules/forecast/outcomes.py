@@ -36,7 +36,7 @@ class Verdict(IntEnum):
 
 class Obstacle(StrEnum):
     """The kinds of reason why a loss, such as that of a host, would end badly for an array. The
-    comment on each kind says which nodes `Cause.nodes` then holds."""
+    comment on each kind says which nodes `OutcomeCause.nodes` then holds."""
 
     NO_QUORUM = "no_quorum"  # the voters that are down already
     NO_WITNESS = "no_witness"  # the survivors that need the witness, and cannot use it
@@ -56,13 +56,15 @@ class Obstacle(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Cause:
+class OutcomeCause:
     obstacle: Obstacle
     nodes: tuple[str, ...] = ()
     devices: tuple[DeviceId, ...] = ()
     detail: str = ""  # the node's own words, from its facts
     was_seen: bool = False  # the defect showed in a real start or fence, not in a check
-    by_hand: "Cause | None" = None  # with `NO_FAILOVER`: why no command could move the array either
+    by_hand: "OutcomeCause | None" = (
+        None  # with `NO_FAILOVER`: why no command could move the array either
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +73,9 @@ class Outcome:
     time_ms: int = 0  # until writes resume, or until the successor begins to start the services
     nodes: tuple[str, ...] = ()  # the nodes that use the array afterwards
     copies: int = 0  # the fewest in-sync copies that any data has afterwards
-    cause: Cause | None = None  # why it stops, is `UNKNOWN`, loses a copy, or moves only in part
+    cause: OutcomeCause | None = (
+        None  # why it stops, is `UNKNOWN`, loses a copy, or moves only in part
+    )
     is_worst_case: bool = False  # the election of another writer would end differently
 
     @property

@@ -16,7 +16,7 @@ from mdcluster.core.rules.forecast import copies
 from mdcluster.core.rules.forecast.conditions import condition_in_tie
 from mdcluster.core.rules.forecast.facts import Flaw
 from mdcluster.core.rules.forecast.index import Index
-from mdcluster.core.rules.forecast.outcomes import Cause, Loss, LossKind, Obstacle
+from mdcluster.core.rules.forecast.outcomes import Loss, LossKind, Obstacle, OutcomeCause
 from mdcluster.core.rules.standing import (
     Party,
     SiteRank,
@@ -51,7 +51,7 @@ class Term:
     elected_ms: int = 0  # counted from the loss; 0 if the writer stays
     has_outlasted_lease: bool = False  # the election has waited for the end of the writer's lease
     is_handover: bool = False  # the first writer after the loss has handed its role to this one
-    stall: Cause | None = None  # why the writer keeps its lease, but can commit nothing
+    stall: OutcomeCause | None = None  # why the writer keeps its lease, but can commit nothing
 
 
 def sides_after(index: Index, loss: Loss) -> list[Side]:
@@ -78,7 +78,7 @@ def sides_after(index: Index, loss: Loss) -> list[Side]:
     return [Side(alive - hosts if loss.kind is LossKind.SITE else alive, disks)]
 
 
-def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | Cause:
+def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | OutcomeCause:
     """Return every result that an election could have, or why there would be no writer."""
     timing, writer = index.situation.timing, index.situation.writer
     has_witness = loss.kind is not LossKind.WITNESS
@@ -248,7 +248,7 @@ def term_after_handover(index: Index, term: Term) -> Term | None:
 
 def unrecorded_failure(
     index: Index, term: Term, state: ArrayState, gone: Set[DeviceId]
-) -> Cause | None:
+) -> OutcomeCause | None:
     """Return why the failure of `gone` could be written to no superblock, or None if it could.
 
     That happens if the writer reaches no other in-sync member, and no node that runs the array
@@ -335,7 +335,7 @@ def outlasts(index: Index, loss: Loss, side: Side, stranded: Set[str]) -> bool:
     return has_quorum(index, rest, loss.kind is not LossKind.WITNESS and not all(problems))
 
 
-def _why_no_quorum(index: Index, sides: list[Side], has_witness: bool) -> Cause:
+def _why_no_quorum(index: Index, sides: list[Side], has_witness: bool) -> OutcomeCause:
     enough = (x for x in sides if _are_quorum(index, x.nodes, with_witness=has_witness))
     nodes = sorted(name for side in enough for name in side.nodes)
     if cause := unstorable(index, nodes):
@@ -343,16 +343,20 @@ def _why_no_quorum(index: Index, sides: list[Side], has_witness: bool) -> Cause:
     for side in sides:
         for pair in combinations(sorted(side.nodes.intersection(nodes)), 2):
             if not index.are_linked(*pair):
-                return Cause(Obstacle.NO_LINK, pair)
+                return OutcomeCause(Obstacle.NO_LINK, pair)
     if nodes:
-        return Cause(Obstacle.NO_WITNESS, tuple(nodes), (), index.facts[nodes[0]].witness_problem)
-    return Cause(Obstacle.NO_QUORUM, tuple(sorted(index.ids.keys() - index.alive)))
+        return OutcomeCause(
+            Obstacle.NO_WITNESS, tuple(nodes), (), index.facts[nodes[0]].witness_problem
+        )
+    return OutcomeCause(Obstacle.NO_QUORUM, tuple(sorted(index.ids.keys() - index.alive)))
 
 
-def unstorable(index: Index, nodes: Iterable[str]) -> Cause | None:
+def unstorable(index: Index, nodes: Iterable[str]) -> OutcomeCause | None:
     """Return a cause that names the first of these nodes that cannot write its journal, if any."""
     problems = ((name, index.facts[name].journal_problem) for name in nodes)
-    return next((Cause(Obstacle.NO_JOURNAL, (x,), (), why) for x, why in problems if why), None)
+    return next(
+        (OutcomeCause(Obstacle.NO_JOURNAL, (x,), (), why) for x, why in problems if why), None
+    )
 
 
 def _yields(index: Index, term: Term, bidders: Mapping[str, Side], failed: Set[DeviceId]) -> bool:

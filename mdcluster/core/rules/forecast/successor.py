@@ -15,7 +15,7 @@ from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.fitness import has_doubts
 from mdcluster.core.rules.forecast import copies
 from mdcluster.core.rules.forecast.index import Index
-from mdcluster.core.rules.forecast.outcomes import Cause, Obstacle
+from mdcluster.core.rules.forecast.outcomes import Obstacle, OutcomeCause
 from mdcluster.core.rules.forecast.quorum import Side, unstorable
 
 
@@ -24,7 +24,9 @@ class Takeover:
     node: str
     wait_ms: int  # from the release of the arrays until the node begins to start the services
     failed: frozenset[DeviceId]
-    costs: tuple[Cause, ...]  # the members that fail only because a candidate cannot reach them
+    costs: tuple[
+        OutcomeCause, ...
+    ]  # the members that fail only because a candidate cannot reach them
 
 
 class Succession:
@@ -40,13 +42,13 @@ class Succession:
         self._side = side
         self._failed = {*failed, *side.given_up}
         self._wait_ms = 0
-        self._costs: list[Cause] = []
+        self._costs: list[OutcomeCause] = []
 
-    def among(self, nodes: Set[str]) -> Takeover | Cause:
+    def among(self, nodes: Set[str]) -> Takeover | OutcomeCause:
         index, situation = self._index, self._index.situation
         eligible = policy.eligible_nodes(situation.cluster, self._failover, sorted(nodes))
         ready = [name for name in eligible if not index.facts[name].agent_problem]
-        refusals: dict[str, Cause] = {}
+        refusals: dict[str, OutcomeCause] = {}
         while not policy.gives_up(self._failover):
             left = [name for name in ready if name not in refusals]
             if all(unfitness(index, self._failover, name) for name in left):
@@ -56,7 +58,7 @@ class Succession:
                 refusals[node] = refusal
                 continue
             if why := index.facts[node].driver_problem:
-                refusals[node] = Cause(Obstacle.UNFIT, (node,), (), why)
+                refusals[node] = OutcomeCause(Obstacle.UNFIT, (node,), (), why)
                 self._wait_ms += situation.timing.apply_deadline_ms
                 continue
             awaits_agent = ready != eligible and policy.awaits_agents(self._failover)
@@ -78,7 +80,7 @@ class Succession:
         states = [copies.with_failed(state, self._failed) for state in self._states]
         return rules.best_node(self._failover, nodes, states, index.sites, unfit, doubted)
 
-    def _activate(self, node: str) -> Cause | None:
+    def _activate(self, node: str) -> OutcomeCause | None:
         """Simulate the start of each array on the node, and return the first refusal, if any.
         Members that are missing there count as failed from then on, also for later candidates."""
         for state in self._states:
@@ -94,17 +96,17 @@ class Succession:
                 self._wait_ms += self._index.situation.degraded_wait_ms
         return None
 
-    def _why_no_candidate(self, nodes: Set[str]) -> Cause:
+    def _why_no_candidate(self, nodes: Set[str]) -> OutcomeCause:
         index, cluster = self._index, self._index.situation.cluster
         listed = self._failover.config.nodes or tuple(index.ids)
         if drained := tuple(x for x in listed if x in cluster.drained and x in nodes):
-            return Cause(Obstacle.DRAINED, drained)
+            return OutcomeCause(Obstacle.DRAINED, drained)
         if unknown := tuple(x for x in listed if cluster.voter_named(x) is None):
-            return Cause(Obstacle.NOT_A_VOTER, unknown)
-        return Cause(Obstacle.NO_CANDIDATE, tuple(x for x in listed if x not in index.alive))
+            return OutcomeCause(Obstacle.NOT_A_VOTER, unknown)
+        return OutcomeCause(Obstacle.NO_CANDIDATE, tuple(x for x in listed if x not in index.alive))
 
 
-def unfitness(index: Index, failover: model.Failover, node: str) -> Cause | None:
+def unfitness(index: Index, failover: model.Failover, node: str) -> OutcomeCause | None:
     """Return a defect, apart from its access to the members, that keeps the node from serving the
     failover, or None.
 
@@ -117,17 +119,19 @@ def unfitness(index: Index, failover: model.Failover, node: str) -> Cause | None
     details = [one for one in (facts.agent_problem, facts.driver_problem) if one]
     details += [one.detail for one in (*facts.failing, *facts.unfit) if one.group == failover.key]
     if details:
-        return Cause(Obstacle.UNFIT, (node,), (), details[0])
+        return OutcomeCause(Obstacle.UNFIT, (node,), (), details[0])
     seen = (one.detail for one in failover.failed_starts if one.node == node)
-    return next((Cause(Obstacle.UNFIT, (node,), (), why, was_seen=True) for why in seen), None)
+    return next(
+        (OutcomeCause(Obstacle.UNFIT, (node,), (), why, was_seen=True) for why in seen), None
+    )
 
 
-def obstacle_by_hand(index: Index, state: ArrayState, side: Side) -> Cause | None:
+def obstacle_by_hand(index: Index, state: ArrayState, side: Side) -> OutcomeCause | None:
     """Return why even a manual start of the array would fail on every node of the side, or None if
     some node could start it."""
     causes = []
     for node in sorted(side.nodes):
         why = index.facts[node].driver_problem
         refusal = copies.start_refusal(index, node, state, side.lost, side.nodes)
-        causes.append(refusal or (Cause(Obstacle.UNFIT, (node,), (), why) if why else None))
+        causes.append(refusal or (OutcomeCause(Obstacle.UNFIT, (node,), (), why) if why else None))
     return causes[0] if all(causes) else None

@@ -9,7 +9,7 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import Code, Refusal, ReplyState, Waiting
 from mdcluster.core.quorum.stable_state import tombstone_version
 from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
-from mdcluster.core.writer.commit.pipeline import QUEUE_MAX, Pipeline, Proposal, Stage
+from mdcluster.core.writer.commit.pipeline import QUEUE_MAX, CommitStage, Pipeline, Proposal
 from mdcluster.core.writer.commit.queues import Queues
 from mdcluster.core.writer.commit.replies import Replies
 from mdcluster.core.writer.commit.shared import Part, Shared, pending_proposals
@@ -109,19 +109,19 @@ class Admission(Part):
         committed = pipeline.committed
         if committed is None or proposal.proposal_id not in committed.recent_proposals:
             return False
-        if not pipeline.unapplied and pipeline.stage is Stage.IDLE:
+        if not pipeline.unapplied and pipeline.stage is CommitStage.IDLE:
             self._replies.answer(proposal, ReplyState.DONE)
         elif pipeline.unapplied and pipeline.unapplied[-1].proposal is None:
             pipeline.unapplied[-1].proposal = proposal
         return True
 
     def _why_slow(self, pipeline: Pipeline) -> str | None:
-        storing = pipeline.stage in (Stage.REPLICATING, Stage.WRITING_SUPERBLOCKS)
+        storing = pipeline.stage in (CommitStage.REPLICATING, CommitStage.WRITING_SUPERBLOCKS)
         if not storing or pipeline.resend_ms < self.env.timing.retry_max_ms:
             return None
         why = (
             f": {pipeline.stall_reason}"
-            if pipeline.stage is Stage.WRITING_SUPERBLOCKS and pipeline.stall_reason
+            if pipeline.stage is CommitStage.WRITING_SUPERBLOCKS and pipeline.stall_reason
             else ""
         )
         return f"{pipeline.stage}{why}; see --why on {self.env.name}"

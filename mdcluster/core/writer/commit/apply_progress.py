@@ -19,8 +19,8 @@ from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.writer.commit.pipeline import (
     UNAPPLIED_COMMITS_MAX,
+    CommitStage,
     Pipeline,
-    Stage,
     UnappliedCommit,
 )
 
@@ -71,7 +71,7 @@ class ApplyProgress:
         )
 
     def has_unapplied_stop(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
-        pending = pipeline.entry if pipeline.stage is Stage.REPLICATING else None
+        pending = pipeline.entry if pipeline.stage is CommitStage.REPLICATING else None
         if (
             pending
             and _is_running_in(pipeline.previous_state, incarnation)

@@ -7,7 +7,7 @@ from mdcluster.core.model.ids import (
     CommitVersion,
     NodeId,
 )
-from mdcluster.core.writer.commit.pipeline import Stage
+from mdcluster.core.writer.commit.pipeline import CommitStage
 from mdcluster.core.writer.commit.resends import REPLY_ALLOWANCE_MS, Resends
 from mdcluster.core.writer.commit.shared import Part, Shared
 from mdcluster.core.writer.commit.unblocking import Unblocking
@@ -44,7 +44,8 @@ class CatchUp(Part):
         if not self.election.ready or reported != self.expected_digest():
             return False
         return all(
-            t.stage in (Stage.IDLE, Stage.WRITING_SUPERBLOCKS) for t in self.pipelines.values()
+            t.stage in (CommitStage.IDLE, CommitStage.WRITING_SUPERBLOCKS)
+            for t in self.pipelines.values()
         )
 
     def on_digest(self, node: NodeId, reported: int) -> None:

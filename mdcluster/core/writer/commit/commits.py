@@ -50,7 +50,7 @@ from mdcluster.core.writer.commit.apply_progress import ApplyProgress
 from mdcluster.core.writer.commit.blank_slots import BlankSlots
 from mdcluster.core.writer.commit.catch_up import CatchUp
 from mdcluster.core.writer.commit.evaluation import ProposalEvaluator, committed_state
-from mdcluster.core.writer.commit.pipeline import Pipeline, Proposal, Stage
+from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline, Proposal
 from mdcluster.core.writer.commit.queues import KEPT_PROPOSAL_IDS_MAX, Queues
 from mdcluster.core.writer.commit.refreshes import Refreshes
 from mdcluster.core.writer.commit.replication import Replication
@@ -218,14 +218,14 @@ class Commits:
         pipeline = self.pipelines.get(key)
         if pipeline is None:
             return
-        if pipeline.stage is Stage.REPLICATING and pipeline.entry is not None:
+        if pipeline.stage is CommitStage.REPLICATING and pipeline.entry is not None:
             self._replication.send_replicate(pipeline)
             self._replication.try_commit(pipeline, pipeline.entry)
-        elif pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+        elif pipeline.stage is CommitStage.WRITING_SUPERBLOCKS:
             self._superblocks.write(pipeline)
         elif pipeline.unapplied:
             self._unblocking.resend_or_evict(pipeline)
-        elif pipeline.stage is Stage.IDLE:
+        elif pipeline.stage is CommitStage.IDLE:
             return
         self._resends.set_timer(pipeline, restart=False)
 

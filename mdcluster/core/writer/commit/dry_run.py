@@ -19,7 +19,7 @@ from mdcluster.core.model.waits import Wait
 from mdcluster.core.rules.sync.unowned import needs_stopped_array, reported_state
 from mdcluster.core.writer.commit.commits import Commits, entry_key_of
 from mdcluster.core.writer.commit.evaluation import committed_state
-from mdcluster.core.writer.commit.pipeline import Pipeline, Proposal, Stage
+from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline, Proposal
 from mdcluster.core.writer.commit.round_planner import RoundPlanner, StartPlan
 
 DryRunCallback = Callable[[changes.DryRunPlan | Refusal], None]
@@ -160,7 +160,7 @@ class DryRunner:
     def _wait_reasons(self, pipeline: Pipeline, proposals: list[Proposal]) -> list[str]:
         waits = [wait.text for wait in self._get_waits() if wait.key == pipeline.key]
         busy = len(pipeline.queue)
-        if pipeline.stage is not Stage.IDLE:
+        if pipeline.stage is not CommitStage.IDLE:
             busy += 1  # the change in progress
         if busy:
             waits.append(f"earlier changes in the queue: {busy}")

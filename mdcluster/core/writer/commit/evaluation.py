@@ -71,10 +71,10 @@ from mdcluster.core.writer.commit.activation import activation_wait
 from mdcluster.core.writer.commit.blank_slots import BlankSlots
 from mdcluster.core.writer.commit.dropped_members import with_full_recoveries
 from mdcluster.core.writer.commit.pipeline import (
+    CommitStage,
     FailoverProposal,
     Pipeline,
     Proposal,
-    Stage,
     UnappliedCommit,
 )
 from mdcluster.core.writer.commit.shared import is_starting_or_stopping
@@ -466,8 +466,8 @@ class ProposalEvaluator:
             and entry.version == change.version
             and isinstance(entry.state, ArrayState)
             and (
-                pipeline.stage is Stage.IDLE
-                or (change.lost and pipeline.stage is Stage.WRITING_SUPERBLOCKS)
+                pipeline.stage is CommitStage.IDLE
+                or (change.lost and pipeline.stage is CommitStage.WRITING_SUPERBLOCKS)
             )
             and (
                 self._is_out_of_use(entry.state, entry.version)

@@ -41,7 +41,7 @@ class SuperblockOutages:
                     pass  # The header poll reports these together, as the array may need one.
                 case verdicts.Unreachable():
                     away.append(device)
-                case verdicts.Unusable() | verdicts.AdoptedElsewhere() | verdicts.StillClaimed():
+                case verdicts.Unusable() | verdicts.OwnedElsewhere() | verdicts.StillClaimed():
                     due[device] = FailureKind.NONE
                 case _:
                     assert_never(verdict)

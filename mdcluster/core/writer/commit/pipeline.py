@@ -34,7 +34,7 @@ class FailoverProposal(Proposal):
     on_answer: Callable[[Answer], None]
 
 
-class Stage(StrEnum):
+class CommitStage(StrEnum):
     IDLE = "idle"
     ROUND = "waiting for nodes to prepare"
     REPLICATING = "waiting for a quorum to store the change"
@@ -67,7 +67,7 @@ class Pipeline:
 
     key: str
     queue: deque[Proposal] = field(default_factory=deque)
-    stage: Stage = Stage.IDLE
+    stage: CommitStage = CommitStage.IDLE
     proposal: Proposal | None = None
     entry: Entry | None = None  # the entry being replicated or written to the superblocks
     previous_state: ArrayState | ClusterState | None = None
@@ -119,4 +119,4 @@ class Pipeline:
     @property
     def is_sent_to_all(self) -> bool:
         """Whether the newest commit has been sent to all nodes and no later commit is in flight."""
-        return self.committed is not None and self.stage in (Stage.IDLE, Stage.ROUND)
+        return self.committed is not None and self.stage in (CommitStage.IDLE, CommitStage.ROUND)

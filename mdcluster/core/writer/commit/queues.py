@@ -25,9 +25,9 @@ from mdcluster.core.writer.commit.evaluation import ProposalEvaluator, committed
 from mdcluster.core.writer.commit.pipeline import (
     QUEUE_MAX,
     UNAPPLIED_COMMITS_MAX,
+    CommitStage,
     Pipeline,
     Proposal,
-    Stage,
 )
 from mdcluster.core.writer.commit.replication import Replication
 from mdcluster.core.writer.commit.replies import Replies
@@ -53,7 +53,7 @@ class Queues(Part):
         self._evaluator = evaluator
 
     def advance(self, pipeline: Pipeline) -> None:
-        while pipeline.stage is Stage.IDLE and self.election.ready:
+        while pipeline.stage is CommitStage.IDLE and self.election.ready:
             if (
                 pipeline.rewrite_superblocks
                 and pipeline.committed is not None
@@ -76,7 +76,7 @@ class Queues(Part):
             elif why := self._wait_reason(pipeline, proposal.change):
                 self._finish_without_commit(pipeline, Waiting(why))
             elif self.hooks.start_round(pipeline, proposal):
-                pipeline.stage = Stage.ROUND
+                pipeline.stage = CommitStage.ROUND
             else:
                 self._commit_proposal(pipeline, ())
 
@@ -98,13 +98,13 @@ class Queues(Part):
         first: Iterable[changes.ArrayChange] = (),
     ) -> bool:
         """Commit the proposal whose round succeeded. Return False if revalidation refuses it."""
-        pipeline.stage = Stage.IDLE
+        pipeline.stage = CommitStage.IDLE
         made = self._commit_proposal(pipeline, running_nodes, first)
         self.advance(pipeline)
         return made
 
     def round_failed(self, pipeline: Pipeline, answer: Answer) -> None:
-        pipeline.stage = Stage.IDLE
+        pipeline.stage = CommitStage.IDLE
         self._finish_without_commit(pipeline, answer)
         self.advance(pipeline)
 

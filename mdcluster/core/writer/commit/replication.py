@@ -17,7 +17,7 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.core.rules.cluster.votes import is_quorum
 from mdcluster.core.writer.commit.apply_progress import blocks_writes
-from mdcluster.core.writer.commit.pipeline import Pipeline, Proposal, Stage, UnappliedCommit
+from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline, Proposal, UnappliedCommit
 from mdcluster.core.writer.commit.replies import Replies
 from mdcluster.core.writer.commit.resends import Resends
 from mdcluster.core.writer.commit.shared import Part, Shared, is_still_queued, pending_proposals
@@ -50,8 +50,8 @@ class Replication(Part):
         before: ArrayState | ClusterState | None,
         proposal: Proposal | None,
     ) -> None:
-        assert pipeline.stage is Stage.IDLE, "an entry has one commit in progress at most"
-        pipeline.stage = Stage.REPLICATING
+        assert pipeline.stage is CommitStage.IDLE, "an entry has one commit in progress at most"
+        pipeline.stage = CommitStage.REPLICATING
         pipeline.entry, pipeline.previous_state = entry, before
         pipeline.proposal, pipeline.acks = proposal, set()
         self.stable_state.store(entry)
@@ -90,7 +90,7 @@ class Replication(Part):
             return
         if pipeline.committed is not None and pipeline.committed.version == msg.version:
             pipeline.stored_by.add(node)
-        if pipeline.stage is not Stage.REPLICATING or pipeline.entry is None:
+        if pipeline.stage is not CommitStage.REPLICATING or pipeline.entry is None:
             return
         if msg.version != pipeline.entry.version:
             return

@@ -15,7 +15,7 @@ from mdcluster.core.rules.copies import twins, verdicts, views
 from mdcluster.core.writer.commit import superblock_pacer
 from mdcluster.core.writer.commit.blank_slots import BlankSlots
 from mdcluster.core.writer.commit.outages import SuperblockOutages
-from mdcluster.core.writer.commit.pipeline import Pipeline, Stage
+from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline
 from mdcluster.core.writer.commit.resends import Resends
 from mdcluster.core.writer.commit.shared import Part, Shared
 from mdcluster.core.writer.commit.unblocking import Unblocking
@@ -51,7 +51,11 @@ class SuperblockWrites(Part):
         if not isinstance(entry.state, ArrayState):
             self._unblocking.send_apply_to_all(pipeline)
             return
-        pipeline.stage, pipeline.entry, pipeline.stall_reason = Stage.WRITING_SUPERBLOCKS, entry, ""
+        pipeline.stage, pipeline.entry, pipeline.stall_reason = (
+            CommitStage.WRITING_SUPERBLOCKS,
+            entry,
+            "",
+        )
         self._resends.set_timer(pipeline, restart=True)
         self.write(pipeline)
 
@@ -79,11 +83,15 @@ class SuperblockWrites(Part):
     def on_queued(self, pipeline: Pipeline) -> None:
         if not self._pacer.is_waiting(pipeline.key):
             return
-        if pipeline.stage is not Stage.WRITING_SUPERBLOCKS:
+        if pipeline.stage is not CommitStage.WRITING_SUPERBLOCKS:
             return
         if self._may_skip_recommit(pipeline):
             # The caller advances the pipeline at once, which either commits or writes after all.
-            pipeline.stage, pipeline.entry, pipeline.rewrite_superblocks = Stage.IDLE, None, True
+            pipeline.stage, pipeline.entry, pipeline.rewrite_superblocks = (
+                CommitStage.IDLE,
+                None,
+                True,
+            )
         else:
             self.write(pipeline)  # The new proposal may be urgent.
 
@@ -98,7 +106,7 @@ class SuperblockWrites(Part):
 
     def on_gate_opened(self) -> None:
         for pipeline in list(self.pipelines.values()):
-            if pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+            if pipeline.stage is CommitStage.WRITING_SUPERBLOCKS:
                 self.write(pipeline)
 
     def put_first(self, keys: Iterable[str]) -> None:
@@ -107,7 +115,7 @@ class SuperblockWrites(Part):
     def start_paced_writes(self) -> None:
         for key in self._pacer.due_keys():
             pipeline = self.pipelines.get(key)
-            if pipeline is not None and pipeline.stage is Stage.WRITING_SUPERBLOCKS:
+            if pipeline is not None and pipeline.stage is CommitStage.WRITING_SUPERBLOCKS:
                 self._resends.set_timer(pipeline, restart=True)
                 self.write(pipeline)
 
@@ -119,7 +127,7 @@ class SuperblockWrites(Part):
             return
         entry = pipeline.entry
         if (
-            pipeline.stage is not Stage.WRITING_SUPERBLOCKS
+            pipeline.stage is not CommitStage.WRITING_SUPERBLOCKS
             or entry is None
             or ev.version != entry.version
         ):

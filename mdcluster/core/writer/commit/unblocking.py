@@ -15,7 +15,7 @@ from mdcluster.core.model.ids import (
 )
 from mdcluster.core.model.reasons import ReplyState
 from mdcluster.core.writer.commit.evaluation import committed_state
-from mdcluster.core.writer.commit.pipeline import Pipeline, Stage, UnappliedCommit
+from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline, UnappliedCommit
 from mdcluster.core.writer.commit.replies import Replies
 from mdcluster.core.writer.commit.resends import Resends
 from mdcluster.core.writer.commit.shared import Part, Shared
@@ -36,7 +36,7 @@ class Unblocking(Part):
 
     def send_apply_to_all(self, pipeline: Pipeline) -> None:
         """Send the newest commit to all nodes, once its superblock writes have been attempted."""
-        pipeline.stage, pipeline.entry = Stage.IDLE, None
+        pipeline.stage, pipeline.entry = CommitStage.IDLE, None
         pipeline.apply_errors.clear()  # the reported errors concerned an earlier commit
         for node in sorted(self.detector.up | {self.env.me.node}):
             self.send_apply(pipeline, node)
@@ -95,7 +95,9 @@ class Unblocking(Part):
                 pipeline.blocks_writes = False
                 for node in sorted(self.detector.up | {self.env.me.node}):
                     self.send_unblock(pipeline, node)
-                if pipeline.stage is Stage.IDLE:  # otherwise the next commit is using the timer
+                if (
+                    pipeline.stage is CommitStage.IDLE
+                ):  # otherwise the next commit is using the timer
                     self.env.timers.cancel(("commit", pipeline.key))
         self.unblock_before_fence(pipeline)
         self._advance(pipeline)
@@ -125,7 +127,7 @@ class Unblocking(Part):
 
     @staticmethod
     def _is_writing_superblocks(pipeline: Pipeline, commit: UnappliedCommit) -> bool:
-        return pipeline.stage is Stage.WRITING_SUPERBLOCKS and pipeline.entry == commit.entry
+        return pipeline.stage is CommitStage.WRITING_SUPERBLOCKS and pipeline.entry == commit.entry
 
     def send_unblock(self, pipeline: Pipeline, node: NodeId) -> None:
         self.env.send(

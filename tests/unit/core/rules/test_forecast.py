@@ -20,7 +20,7 @@ from mdcluster.core.rules.forecast.facts import (
     Situation,
 )
 from mdcluster.core.rules.forecast.forecast import double_losses, forecast, losses, planned_move
-from mdcluster.core.rules.forecast.outcomes import Cause, Loss, LossKind, Obstacle, Verdict
+from mdcluster.core.rules.forecast.outcomes import Loss, LossKind, Obstacle, OutcomeCause, Verdict
 from mdcluster.core.rules.forecast.promise import shortfalls
 from mdcluster.core.rules.forecast.queues import (
     FAILURE_PER_ARRAY_MS,
@@ -77,7 +77,7 @@ def broken_promises(given):
 @pytest.mark.parametrize("node", "bc")
 def test_no_survival_rests_on_old_facts(node, facts):
     given = situation(**{node: facts})
-    assert after_owners_loss(given).cause == Cause(Obstacle.OLD_FACTS, (node,))
+    assert after_owners_loss(given).cause == OutcomeCause(Obstacle.OLD_FACTS, (node,))
     surviving = [loss for loss, row in forecast(given).items() if row[ARRAY].survives]
     assert surviving == [Loss(LossKind.HOST, node)]
 
@@ -94,7 +94,7 @@ def test_an_expired_defect_is_not_reported():
 
 def test_a_stop_needs_no_facts():
     given = situation(drained=("b",), b=EXPIRED, c=EXPIRED)
-    assert after_owners_loss(given).cause == Cause(Obstacle.DRAINED, ("b",))
+    assert after_owners_loss(given).cause == OutcomeCause(Obstacle.DRAINED, ("b",))
 
 
 @pytest.mark.parametrize("target", ["", "b"])
@@ -110,7 +110,7 @@ def test_a_move_to_the_owner_changes_nothing():
 def test_a_move_names_the_copy_that_it_costs():
     outcome = move(situation(b=lacking(B)))
     assert (outcome.verdict, outcome.time_ms, outcome.copies) == (Verdict.MOVES, 3000, 1)
-    assert outcome.cause == Cause(Obstacle.UNUSABLE_COPY, ("b",), (B,))
+    assert outcome.cause == OutcomeCause(Obstacle.UNUSABLE_COPY, ("b",), (B,))
 
 
 @pytest.mark.parametrize(

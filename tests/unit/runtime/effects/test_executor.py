@@ -760,7 +760,7 @@ async def test_member_io_has_exactly_one_completion_after_any_error(
     await rig.wait_until(lambda: len(rig.events) == 5)
     why = str(error) or "TimeoutError"
     assert SuperblocksWritten(ARRAY, CommitVersion(1, 2), (), (), why) in rig.events
-    assert NoncesWritten(3, why, ()) in rig.events
+    assert NoncesWritten(3, Refusal(Code.PREPARE_FAILED, why), ()) in rig.events
     assert SlotZeroed(ARRAY, INCARNATION, why) in rig.events
     assert Probed(4, why) in rig.events
     assert Prepared(5, why, (), ()) in rig.events
