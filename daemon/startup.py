@@ -20,7 +20,11 @@ from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.settings import Settings
 from mdcluster.core.config import NodeConfig, StoredState
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.cluster import (
+    ClusterState,
+    Entry,
+    array_states,
+)
 from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL, MAX_FEATURE_LEVEL
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.node import Node
@@ -88,7 +92,7 @@ class Core:
     driver: Driver
     disks: MemberDisks
     ownership: OwnerCheck
-    known_arrays: list[ArrayState]  # the arrays in the journal
+    known_arrays: tuple[ArrayState, ...]  # the arrays in the journal
     inherited_arrays: tuple[ArrayId, ...]  # the arrays that md already ran when this daemon started
     watchdog: Watchdog | NoWatchdog | None = None
 
@@ -126,7 +130,7 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     owned.callback(gate.close)
     entries = [record.entry for record in store.contents.entries.values()]
     _refuse_cloned_state(live.config, me.node, entries)
-    known = [e.state for e in entries if isinstance(e.state, ArrayState)]
+    known = array_states(entries)
     driver.spare_steady_arrays(me)
     inherited = await inherit_arrays(driver, known)
     _refuse_unknown_arrays(settings, driver)

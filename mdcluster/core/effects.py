@@ -16,7 +16,11 @@ from mdcluster.core.messages import Message
 from mdcluster.core.model import failover
 from mdcluster.core.model.array import ArrayState, BitmapSlot, LeaveRecord, RepairPolicy, SyncKind
 from mdcluster.core.model.changes import AdoptArray, DeviceClaim, DryRunPlan, NewMember
-from mdcluster.core.model.cluster import Entry, HardState
+from mdcluster.core.model.cluster import (
+    ArrayEntry,
+    Entry,
+    HardState,
+)
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
     ArrayId,
@@ -130,7 +134,7 @@ class WriteSuperblocks:
     fails with `Code.BUSY`. A member that someone else has overwritten fails with `Code.INVALID`.
     """
 
-    entry: Entry
+    entry: ArrayEntry
     on_members: CommitVersion = ZERO_VERSION  # the version known to be on all members
     late_writes: bool = False  # a former writer's metadata writes may still land
 
@@ -200,7 +204,7 @@ class Apply:
     (`rules/copies/views.py`), nothing is done, and the result has `found_old_copy`.
     """
 
-    entry: Entry
+    entry: ArrayEntry
     on_members: CommitVersion = field(default=ZERO_VERSION, compare=False)
 
 

@@ -7,6 +7,10 @@ from typing import Final
 from mdcluster.control.arrays import ArrayDetail, WaitInfo
 from mdcluster.core.backoff import doubled
 from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import (
+    array_states,
+    is_array_entry,
+)
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.forks import is_forked
@@ -46,9 +50,8 @@ class ForkMonitor:
                 left_s = pause_s = TICK_S if is_new else doubled(pause_s, RESCAN_MAX_S)
                 await self.refresh()
 
-    def _array_states(self) -> list[ArrayState]:
-        states = (entry.state for entry in self._detector.entries().values())
-        return [state for state in states if isinstance(state, ArrayState)]
+    def _array_states(self) -> tuple[ArrayState, ...]:
+        return array_states(self._detector.entries().values())
 
     def _members_to_check(self) -> set[object]:
         """Return the members of every array that is incomplete or fails to start. A member that
@@ -82,7 +85,9 @@ class ForkMonitor:
         """Return the diverged members by array UUID, except any resolved since the last scan."""
         entries, halves = self._detector.entries(), dict[str, list[ForkedMember]]()
         for one in self._forked_members:
-            if (current := entries.get(one.commit.key)) and is_forked(one.commit, current):
+            if is_array_entry(current := entries.get(one.commit.key)) and is_forked(
+                one.commit, current
+            ):
                 halves.setdefault(current.key, []).append(one)
         return halves
 

@@ -116,7 +116,7 @@ def read_plain_member(path: str, force: bool) -> PlainMember:
     header = found.header if superblock.has_guard_bit else None
     plain = PlainMember(path, identity, found.size_bytes, superblock, blocks, header, bool(extents))
     commit = last_commit(found) if superblock.has_guard_bit else None
-    if commit and isinstance(commit.state, ArrayState) and commit.key == str(superblock.set_uuid):
+    if commit and commit.key == str(superblock.set_uuid):
         plain = _ClusterMember(
             path, identity, found.size_bytes, superblock, blocks, header, committed=commit.state
         )

@@ -20,7 +20,11 @@ from dataclasses import dataclass, replace
 from uuid import UUID
 
 from mdcluster.core.model.array import ArrayState, Member, MemberState
-from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.cluster import (
+    ArrayEntry,
+    ClusterState,
+    Entry,
+)
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, NodeId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.geometry import array_size_sectors
@@ -49,7 +53,7 @@ _ARRAY_COMMITS_RING_LANE: rings.Lane = "array"
 
 @dataclass(frozen=True, slots=True)
 class CommitWrite:
-    entry: Entry
+    entry: ArrayEntry
     state: ArrayState
     cluster: ClusterState
     me: NodeId

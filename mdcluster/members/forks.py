@@ -5,7 +5,12 @@ from dataclasses import dataclass
 from functools import partial
 
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.cluster import (
+    ArrayEntry,
+    Entry,
+    is_array_entry,
+    is_cluster_entry,
+)
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.ids import CLUSTER_KEY, DeviceId
 from mdcluster.core.model.reasons import Code, Refusal
@@ -28,7 +33,7 @@ class ForkedMember:
 
     scan: DeviceScan
     device: DeviceId
-    commit: Entry
+    commit: ArrayEntry
 
 
 def resolve_fork_hint(name: str) -> str:
@@ -48,17 +53,16 @@ def may_be_forked(superblock: Superblock, state: ArrayState) -> bool:
     return superblock.has_guard_bit and superblock.role <= ROLE_MAX and lacks_one
 
 
-def forked_commit(device: ScannedDevice, current: Entry) -> Entry | None:
+def forked_commit(device: ScannedDevice, current: ArrayEntry) -> ArrayEntry | None:
     """Return the disk's last commit if it diverges from `current` and gives the disk a role."""
     commit = last_commit(device)
     if commit is None or not is_forked(commit, current):
         return None
-    assert isinstance(commit.state, ArrayState)
     itself = commit.state.member(DeviceId(str(device.device_uuid)))
     return commit if itself is not None and itself.role >= 0 else None
 
 
-def read_forked_commit(path: str, current: Entry) -> Entry | None:
+def read_forked_commit(path: str, current: ArrayEntry) -> ArrayEntry | None:
     """Read a disk for `forked_commit`. Raise DeviceError if bad sectors may hide its commit."""
     device = read_member(path)
     commit = forked_commit(device, current)
@@ -70,10 +74,9 @@ def read_forked_commit(path: str, current: Entry) -> Entry | None:
     return commit
 
 
-def refuse_fork(path: str, superblock: Superblock | None, current: Entry) -> None:
+def refuse_fork(path: str, superblock: Superblock | None, current: ArrayEntry) -> None:
     """Raise MembersError if the disk's history has diverged. `superblock` is None if it is torn."""
     state = current.state
-    assert isinstance(state, ArrayState)
     doubtful = superblock is None or may_be_forked(superblock, state)
     if doubtful and read_forked_commit(path, current) is not None:
         raise MembersError(str(fork_error_message(path, state.name)))
@@ -96,10 +99,11 @@ class ForkDetector:
         """Return the disk if its history has diverged, or None. Raise MdclusterError if unsure."""
         entries = self.entries()
         current, cluster = entries.get(seen.array or ""), entries.get(CLUSTER_KEY)
-        if not (current and cluster and seen.superblock and seen.header and seen.device):
+        if not (is_array_entry(current) and is_cluster_entry(cluster)):
+            return None
+        if not (seen.superblock and seen.header and seen.device):
             return None
         state = current.state
-        assert isinstance(state, ArrayState)
         ours = str(seen.header.cluster_uuid) == cluster.state.uuid
         added_anew = seen.device_id_in_nonce not in (None, seen.device) and any(
             member.device == seen.device_id_in_nonce for member in state.members
@@ -108,7 +112,6 @@ class ForkDetector:
             return None
         read = partial(read_forked_commit, seen.path, current)
         commit = await self._workers.run(seen.path, self._deadline_ms, read)
-        assert isinstance(cluster.state, ClusterState)
         # An array that was released and adopted again has a new history, so ignore older commits.
         if commit is None or commit.version <= tombstone_version(cluster.state, current.key):
             return None

@@ -1,7 +1,6 @@
 """Decoding of the records in a member's commit rings."""
 
-from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.cluster import ArrayEntry, Entry, is_array_entry
 from mdcluster.core.rules.statecheck import validate
 from mdcluster.errors import MdclusterError
 from mdcluster.metadata.cluster_area import AreaHeader
@@ -14,7 +13,7 @@ from mdcluster.wire.codec import Codec
 ENTRY_CODEC = Codec([Entry])
 
 
-def last_commit(device: ScannedDevice) -> Entry | None:
+def last_commit(device: ScannedDevice) -> ArrayEntry | None:
     """Return the newest valid array entry in the disk's commit rings, or None."""
     records = (record for ring in device.rings for record in ring.records_of("array"))
     for record in sorted(records, key=lambda one: one.version, reverse=True):
@@ -22,12 +21,12 @@ def last_commit(device: ScannedDevice) -> Entry | None:
             entry = ENTRY_CODEC.decode_as(Entry, record.payload)
         except MdclusterError:
             continue
-        if isinstance(entry.state, ArrayState) and not validate(entry.state):
+        if is_array_entry(entry) and not validate(entry.state):
             return entry
     return None
 
 
-def read_last_commit(path: str, header: AreaHeader) -> Entry | None:
+def read_last_commit(path: str, header: AreaHeader) -> ArrayEntry | None:
     """Read a disk's last commit. `header`, which may be another member's, locates the rings."""
     try:
         with DeviceReader(path) as reader:

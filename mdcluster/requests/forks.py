@@ -82,7 +82,6 @@ def _keep_forked_half(
     half = [one for one in related if not is_forked(chosen.commit, one.commit)]
     newest = max((one.commit for one in half), key=lambda commit: commit.version)
     theirs = newest.state
-    assert isinstance(theirs, ArrayState)
     _require_complete_half(theirs, chosen.scan, [one.scan for one in half])
     paths = {one.device: one.scan.stable_path or one.scan.path for one in half}
     kept = {m.device: m for m in theirs.in_sync if m.device in paths}

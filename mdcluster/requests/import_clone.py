@@ -77,10 +77,9 @@ def _image_of(seen: DeviceScan, arrays: Sequence[ArrayState]) -> importing.Image
         refusal = Refusal(Code.CONFLICT, cause, "name its snapshot, on a node that sees both")
         raise RequestError(naming_refusal(seen.path, seen.twin) or refusal)
     commit = None if seen.lost_header else seen.last_commit
-    if commit is not None and commit.key == seen.array and commit.version >= seen.version:
-        assert isinstance(commit.state, ArrayState)
-        if copy := Copies(commit.state).get(seen.device):
-            return importing.Image(seen.path, commit.version, commit.state, copy)
+    is_current = commit and commit.key == seen.array and commit.version >= seen.version
+    if commit and is_current and (copy := Copies(commit.state).get(seen.device)):
+        return importing.Image(seen.path, commit.version, commit.state, copy)
     raise RequestError(f"the last commit on {seen.path} cannot be read; leave that device out")
 
 

@@ -89,7 +89,7 @@ def _was_member(seen: DeviceScan, name: str, old: ArrayState | None) -> bool:
 
 def _is_distrusted(seen: DeviceScan, old: ArrayState | None) -> bool:
     state = old or (seen.last_commit.state if seen.last_commit else None)
-    if not isinstance(state, ArrayState):
+    if state is None:
         return False
     return seen.member_ids in {(state.uuid, device) for device in distrusted(Copies(state))}
 

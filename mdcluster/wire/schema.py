@@ -31,6 +31,7 @@ from typing import (
     Literal,
     NamedTuple,
     NewType,
+    TypeVar,
     Union,
     get_args,
     get_origin,
@@ -424,6 +425,8 @@ class Compiler:
         """Return the encoder and decoder for a type hint. `where` names the field in errors."""
         while isinstance(hint, NewType):
             hint = hint.__supertype__
+        if isinstance(hint, TypeVar):
+            hint = hint.__bound__
         if hint in _SCALARS:
             return _SCALARS[hint]
         origin = get_origin(hint)

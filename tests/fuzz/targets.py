@@ -47,6 +47,7 @@ def example(hint, choice=0):
     """Return a value of the type `hint`. `choice` selects among union members and enum values."""
     while isinstance(hint, typing.NewType):
         hint = hint.__supertype__
+    hint = hint.__bound__ if isinstance(hint, typing.TypeVar) else hint
     origin, parts = typing.get_origin(hint), typing.get_args(hint)
     if origin is tuple:
         return tuple(example(part, choice) for part in parts if part is not ...)

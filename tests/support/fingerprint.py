@@ -4,7 +4,7 @@ import dataclasses
 import enum
 import hashlib
 from collections.abc import Iterable
-from typing import Any, NewType, get_args, get_origin, get_type_hints
+from typing import Any, NewType, TypeVar, get_args, get_origin, get_type_hints
 
 from mdcluster.core.model.features import tag_of
 
@@ -96,6 +96,7 @@ def fingerprint(roots: Iterable[type], level: int = 2) -> str:
     def text(hint: Any) -> str:
         while isinstance(hint, NewType):
             hint = hint.__supertype__
+        hint = hint.__bound__ if isinstance(hint, TypeVar) else hint
         if parts := get_args(hint):
             kind = "tuple" if get_origin(hint) is tuple else ""
             return f"{kind}[{', '.join(map(text, known(parts)))}]"

@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from mdcluster.core.model.array import ArrayState
 from mdcluster.members.forks import forked_commit
 from mdcluster.members.records import last_commit
 from mdcluster.metadata.errors import DeviceLocation, ForkedError
@@ -23,7 +22,6 @@ def forks_in_array(members: Sequence[ScannedDevice]) -> dict[str, ForkedError]:
     if not commits:
         return {}
     newest = max((commit for _, commit in commits), key=lambda commit: commit.version)
-    assert isinstance(newest.state, ArrayState)
     theirs = [device.path for device in members if forked_commit(device, newest)]
     used = {member.device for member in newest.state.writable if member.role >= 0}
     ours = [m.path for m in members if str(m.device_uuid) in used and m.path not in theirs]

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import Final
 from uuid import UUID
 
-from mdcluster.core.model.array import ArrayState
 from mdcluster.errors import MdclusterError
 from mdcluster.formatting import human_size, printable
 from mdcluster.members.records import last_commit
@@ -77,7 +76,7 @@ def _read_bitmaps(path: str) -> DeviceBitmaps:
     one = scanned_device.superblock
     if one is not None and one.has_guard_bit and scanned_device.header is not None:
         commit = last_commit(scanned_device)  # Only the commit tells whether bitmaps are in use.
-        if commit and isinstance(commit.state, ArrayState) and not commit.state.writes_bitmap:
+        if commit and not commit.state.writes_bitmap:
             raise NoBitmapError(f"{path} doesn't have bitmap")
         return _read_cluster_slots(scanned_device)
     with DeviceReader(path) as device:

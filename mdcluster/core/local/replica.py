@@ -26,9 +26,13 @@ from mdcluster.core import effects, messages
 from mdcluster.core.env import Env
 from mdcluster.core.events import Applied, MemberStatesSampled
 from mdcluster.core.model.array import ArrayState, MemberState
-from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
+from mdcluster.core.model.cluster import (
+    ClusterState,
+    Entry,
+    Tombstone,
+    is_array_entry,
+)
 from mdcluster.core.model.ids import (
-    CLUSTER_KEY,
     ZERO_VERSION,
     ArrayId,
     CommitVersion,
@@ -186,7 +190,7 @@ class Replica:
     def _begin_apply(self, entry: Entry) -> None:
         if entry.key in self._leaving:
             return  # `_resume_applying` applies the entry once the array has stopped
-        if entry.key == CLUSTER_KEY or self._has_left_array(entry.key):
+        if not is_array_entry(entry) or self._has_left_array(entry.key):
             self.on_applied(Applied(entry.key, entry.version, ""))
         elif entry.key in self.states and self.runs(self.states[entry.key]):
             self._env.emit(effects.Apply(entry))

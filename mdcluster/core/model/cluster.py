@@ -4,8 +4,9 @@ Messages, the journal and the commit rings store these fields by position, so fi
 of the protocol (docs/internals/PROTOCOL.md).
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar, Generic, TypeGuard, TypeVar
 
 from mdcluster.core.model import failover
 from mdcluster.core.model.array import ArrayState
@@ -121,14 +122,39 @@ class ClusterState:
         return next((v for v in self.voters if v.name == name), None)
 
 
+State = ArrayState | ClusterState
+if TYPE_CHECKING:  # The default lets a bare `Entry` have either state. Python has it from 3.13 on.
+    import typing_extensions
+
+    S_co = typing_extensions.TypeVar("S_co", bound=State, covariant=True, default=State)
+else:
+    S_co = TypeVar("S_co", bound=State, covariant=True)
+
+
 @dataclass(frozen=True, slots=True)
-class Entry:
+class Entry(Generic[S_co]):
     """The unit of replication: one version of the whole state of an array or of the cluster."""
 
     key: str  # `CLUSTER_KEY` or an array's UUID
     version: CommitVersion
-    state: ArrayState | ClusterState
+    state: S_co
     recent_proposals: tuple[str, ...] = ()  # the latest committed IDs, oldest first; spots retries
+
+
+ArrayEntry = Entry[ArrayState]
+ClusterEntry = Entry[ClusterState]
+
+
+def is_array_entry(entry: Entry | None) -> TypeGuard[ArrayEntry]:
+    return entry is not None and isinstance(entry.state, ArrayState)
+
+
+def is_cluster_entry(entry: Entry | None) -> TypeGuard[ClusterEntry]:
+    return entry is not None and isinstance(entry.state, ClusterState)
+
+
+def array_states(entries: Iterable[Entry]) -> tuple[ArrayState, ...]:
+    return tuple(entry.state for entry in entries if isinstance(entry.state, ArrayState))
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,13 @@ from mdcluster.core.effects import PersistEntry, PersistHardState
 from mdcluster.core.env import Env
 from mdcluster.core.events import NodeSpec
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import ClusterState, Entry, HardState, Voter
+from mdcluster.core.model.cluster import (
+    ClusterState,
+    Entry,
+    HardState,
+    Voter,
+    array_states,
+)
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, Incarnation, NodeId
 
 
@@ -70,7 +76,7 @@ class StableState:
     def running_incarnations(self) -> frozenset[Incarnation]:
         """Every incarnation that may write to some array. It is cached, as every step needs it."""
         if self._running_incarnations is None:
-            states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
+            states = array_states(self.entries.values())
             self._arrays_per_incarnation = Counter(x for state in states for x in state.running)
             self._running_incarnations = frozenset(self._arrays_per_incarnation)
         return self._running_incarnations
@@ -79,7 +85,7 @@ class StableState:
     def with_deferred_fence(self) -> frozenset[Incarnation]:
         """The incarnations that still have to be preempted on some failed member (cached)."""
         if self._with_deferred_fence is None:
-            states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
+            states = array_states(self.entries.values())
             self._with_deferred_fence = frozenset(
                 x for state in states for x, _ in state.deferred_fences
             )

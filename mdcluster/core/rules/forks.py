@@ -10,7 +10,9 @@ from dataclasses import replace
 
 from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import AdoptArray
-from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.cluster import (
+    ArrayEntry,
+)
 from mdcluster.core.model.cures import run_first, stop_arguments
 from mdcluster.core.model.ids import ZERO_VERSION
 from mdcluster.core.model.reasons import Code, Refusal
@@ -18,11 +20,9 @@ from mdcluster.core.rules.snapshots import snapshot_conflict
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, validate
 
 
-def is_forked(other: Entry, current: Entry) -> bool:
+def is_forked(other: ArrayEntry, current: ArrayEntry) -> bool:
     """Return whether neither commit descends from the other, so each may have unique writes."""
     theirs, ours = other.state, current.state
-    if not (isinstance(theirs, ArrayState) and isinstance(ours, ArrayState)):
-        return False
     if (theirs.uuid, theirs.created_s) != (ours.uuid, ours.created_s):
         return False
     if not _has_dropped_member_of(other, current):
@@ -30,9 +30,8 @@ def is_forked(other: Entry, current: Entry) -> bool:
     return other.version <= current.version or _has_dropped_member_of(current, other)
 
 
-def _has_dropped_member_of(one: Entry, other: Entry) -> bool:
+def _has_dropped_member_of(one: ArrayEntry, other: ArrayEntry) -> bool:
     """Return whether `one` has dropped a member, while `other` still lists it as in sync."""
-    assert isinstance(one.state, ArrayState) and isinstance(other.state, ArrayState)
     for member in other.state.in_sync:
         known = _member_or_removed(one.state, member)
         if known is None:
@@ -49,13 +48,12 @@ def _has_dropped_member_of(one: Entry, other: Entry) -> bool:
     return False
 
 
-def _descends_from(later: Entry, earlier: Entry) -> bool:
+def _descends_from(later: ArrayEntry, earlier: ArrayEntry) -> bool:
     """Return whether `later` comes after `earlier`, for when `version_at_failure` cannot tell.
 
     That field stays zero after a failure right after `--create`. The evidence is then that `later`
     lists `earlier`'s last proposal, or has a failure from `earlier`'s term or a higher one.
     """
-    assert isinstance(later.state, ArrayState) and isinstance(earlier.state, ArrayState)
     knows = any(proposal in later.recent_proposals for proposal in earlier.recent_proposals[-1:])
     listed = (_member_or_removed(later.state, member) for member in earlier.state.in_sync)
     return any(

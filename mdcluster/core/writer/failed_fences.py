@@ -27,7 +27,7 @@ from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.core.rules.failover.remembered import has_failed_fence
 from mdcluster.core.rules.forecast.facts import Provider
 from mdcluster.core.writer.commit.commits import Commits
-from mdcluster.core.writer.commit.evaluation import committed_state
+from mdcluster.core.writer.commit.evaluation import committed_cluster
 
 FAILURES_TO_RECORD = 2
 
@@ -108,8 +108,7 @@ class FailedFences:
         pipeline = self._commits.pipelines[CLUSTER_KEY]
         if self._commits.has_pending(pipeline, RecordFence):
             return  # The committed state does not show yet what is still due.
-        cluster = committed_state(pipeline)
-        assert isinstance(cluster, ClusterState)
+        cluster = committed_cluster(self._commits.pipelines)
         for (node, provider), notes in list(self._suspicions.items()):
             self._judge(cluster, node, provider, notes)
             if notes.is_judged and notes.ended_ms is not None:

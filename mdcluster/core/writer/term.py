@@ -18,7 +18,11 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.cluster import (
+    ArrayEntry,
+    ClusterState,
+    Entry,
+)
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ArrayId,
@@ -468,8 +472,7 @@ class WriterTerm:
         elif not self.planner.start(pipeline, proposal):
             self.commits.round_done(pipeline, ())
 
-    def on_committed(self, before: ArrayState, entry: Entry) -> None:
-        assert isinstance(entry.state, ArrayState)
+    def on_committed(self, before: ArrayState, entry: ArrayEntry) -> None:
         if not set(entry.state.deferred_fences) <= set(before.deferred_fences):
             self.syncs.failure_proposed(before.uuid)
             self.deferred_fences.on_deferred(entry.state)

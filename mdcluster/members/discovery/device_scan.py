@@ -12,8 +12,9 @@ from itertools import islice
 from uuid import UUID
 
 from mdcluster.config.settings import PARTITIONS
-from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.cluster import (
+    ArrayEntry,
+)
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules.copies.twins import Twin
@@ -63,7 +64,7 @@ class DeviceScan:
     has_delayed_release: bool = False  # A deposed writer's delayed --release cleared the guard bit.
     tail_signature_offset: int | None = None  # of a foreign signature in the disk's last MiB
     lost_header: bool = False  # whether the cluster area's header is gone, but not the superblock
-    last_commit: Entry | None = None  # from the commit rings; set by `MemberDisks.with_history`
+    last_commit: ArrayEntry | None = None  # from the rings; set by `MemberDisks.with_history`
     is_old_copy: bool = False  # whether the disk is an old copy of an in-sync member
     device: DeviceId | None = None  # always replaced by the device UUID in the superblock
     twin: Twin | None = None  # set by `MemberDisks.look` if other disks have this device UUID
@@ -91,8 +92,7 @@ class DeviceScan:
     @property
     def unreadable(self) -> Ranges:
         """The array sectors that may hold poison on this disk, according to its last commit."""
-        state = self.last_commit.state if self.last_commit else None
-        return state.unreadable if isinstance(state, ArrayState) else ()
+        return self.last_commit.state.unreadable if self.last_commit else ()
 
     @property
     def device_id_in_nonce(self) -> DeviceId | None:
@@ -184,7 +184,9 @@ def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
         identity = identity_of(path)
         scanned_device = read_member(path, with_rings=False)
         md_problem = (
-            "" if scanned_device.superblock is not None else _md_problem(scanned_device.problems)
+            ""
+            if scanned_device.superblock is not None
+            else _md_problem(scanned_device.problems) or ""
         )
         with DeviceReader(path) as device:
             nonce = read_nonce(device, scanned_device.superblock)
@@ -231,14 +233,14 @@ def _lacks_header(device: DeviceReader, superblock: Superblock | None) -> bool:
     return not may_belong_to_member(copies, superblock.set_uuid, superblock.device_uuid)
 
 
-def _md_problem(problems: Sequence[errors.MetadataError]) -> str:
-    """Describe a superblock that exists but is damaged or unsupported, or return ''."""
+def _md_problem(problems: Sequence[errors.MetadataError]) -> str | None:
+    """Describe a superblock that exists but is damaged or unsupported."""
     for problem in problems:
         if isinstance(problem, errors.UnsupportedError):
             return problem.what
         if not isinstance(problem, errors.NoSuperblockError | errors.NoAreaError):
             return _DAMAGED_METADATA
-    return ""
+    return None
 
 
 class ExclusiveLock:

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TypeVar
 
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.cluster import ClusterState, Entry, array_states
 from mdcluster.core.model.foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
@@ -66,8 +66,7 @@ class DiskAccess:
     writes_in_flight: set[object] = field(default_factory=set)  # metadata writes in worker threads
 
     def arrays(self) -> tuple[ArrayState, ...]:
-        states = (entry.state for entry in self.entries().values())
-        return tuple(state for state in states if isinstance(state, ArrayState))
+        return array_states(self.entries().values())
 
     def state(self, array: ArrayId) -> ArrayState:
         entry = self.entries().get(array)

@@ -5,7 +5,9 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from mdcluster.core.model.array import ArrayState, Member
-from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.cluster import (
+    ArrayEntry,
+)
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
     CommitVersion,
@@ -38,7 +40,7 @@ class MemberWriter:
         self._claims = claims
 
     async def write_superblocks(
-        self, entry: Entry, on_members: CommitVersion, *, late_writes: bool
+        self, entry: ArrayEntry, on_members: CommitVersion, *, late_writes: bool
     ) -> WriteResults:
         """Write the commit to all non-faulty members. Return (written, failed with verdicts).
 
@@ -49,8 +51,6 @@ class MemberWriter:
         MembersError for a problem that prevents this node from writing to any member.
         """
         state = entry.state
-        if not isinstance(state, ArrayState):
-            return (), ()
         write = area.CommitWrite(
             entry, state, self._disks.cluster(), self._disks.me, self._disks.now_s(), on_members
         )

@@ -23,7 +23,9 @@ from typing import Final
 
 from mdcluster.core.backoff import doubled
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.cluster import (
+    ArrayEntry,
+)
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.copies.reads import Demotions, passed_over
@@ -146,10 +148,9 @@ class ArrayRecords:
         if self.is_running(array):
             await self._driver.activate(array)
 
-    async def apply(self, entry: Entry) -> None:
+    async def apply(self, entry: ArrayEntry) -> None:
         """Apply a committed state, or raise one of `EXPECTED_ERRORS` if that is impossible now."""
         state = entry.state
-        assert isinstance(state, ArrayState)
         one = self._records.setdefault(state.uuid, _ArrayRecord())
         one.set_state(state)
         stopping = any(_term_of(op) >= entry.version.term for op in one.stop_rounds)

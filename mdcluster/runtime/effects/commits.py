@@ -42,9 +42,8 @@ class CommitEffects:
 
     def _begin_apply(self, effect: effects.Apply) -> None:
         state = effect.entry.state
-        if isinstance(state, ArrayState):
-            with logging_errors("close an error gate", state.uuid):
-                self._driver.committed(state)
+        with logging_errors("close an error gate", state.uuid):
+            self._driver.committed(state)
         self._run.put(effect.entry.key, partial(self._apply, effect))
 
     async def _apply(self, effect: effects.Apply) -> None:
@@ -62,14 +61,14 @@ class CommitEffects:
             await self._run.arrays.apply(entry)
             if self._run.is_running(array):
                 block_bytes = self._driver.status(array).block_bytes
-            if self._reservations and isinstance(entry.state, ArrayState):
+            if self._reservations:
                 self._reservations.forget_if_released(entry.state)
         except AdoptedByOtherClusterError as error:
             problem = error_text(error)
             self._ownership.on_adopted(array, problem)
         except EXPECTED_ERRORS as error:
             problem, lost = error_text(error), isinstance(error, md.MemberLostError)
-        if isinstance(entry.state, ArrayState) and not problem:
+        if not problem:
             await self._on_applied(entry.state)
         self._run.feed(events.Applied(entry.key, entry.version, problem, lost, block_bytes))
         if not problem:
@@ -89,7 +88,7 @@ class CommitEffects:
 
     async def _find_old_copy(self, effect: effects.Apply) -> ForeignWrite | None:
         state, version = effect.entry.state, effect.entry.version
-        if effect.on_members == ZERO_VERSION or not isinstance(state, ArrayState):
+        if effect.on_members == ZERO_VERSION:
             return None
         if not self._applier.wants(state):
             return None
@@ -99,7 +98,7 @@ class CommitEffects:
         """Keep md off disks that were claimed for a dead writer's commit, and used otherwise since.
         The commit that fails such a recovery target supersedes this one."""
         state = effect.entry.state
-        if not (isinstance(state, ArrayState) and self._applier.wants(state)):
+        if not self._applier.wants(state):
             return
         if refusal := await self._copy_checks.first_start_refusal(state):
             raise WrongDeviceError(str(refusal))

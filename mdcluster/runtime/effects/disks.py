@@ -4,7 +4,6 @@ from dataclasses import dataclass
 from functools import partial
 
 from mdcluster.core import effects, events
-from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies import verdicts
@@ -106,7 +105,8 @@ class DiskEffects:
             found = [claim for claim in effect.claims if claim.device in dict(result.found)]
             if why := await self._reservations.register(found, running=self._run.is_running(array)):
                 return events.Prepared(effect.op, str(why), (), ())
-        return events.Prepared(effect.op, str(result.problem or ""), result.found, result.missing)
+        problem = result.problem.text if result.problem else ""
+        return events.Prepared(effect.op, problem, result.found, result.missing)
 
     async def _why_in_use(self, array: ArrayId) -> Refusal | None:
         return await self._driver.why_in_use(array) if self._run.is_running(array) else None
@@ -137,7 +137,7 @@ class DiskEffects:
         if failed and await self._ownership.is_preempted():
             written, failed = (), ()
         state = entry.state
-        if self._reservations and written and isinstance(state, ArrayState) and state.released:
+        if self._reservations and written and state.released:
             done = (m.device for m in state.members if m.device not in dict(failed))
             await self._reservations.clear(self._reservations.paths_of(done))
         return events.SuperblocksWritten(ArrayId(entry.key), entry.version, written, failed)

@@ -55,8 +55,6 @@ class Priorities:
     def cause_of(self, effect: effects.Effect) -> WorkOrigin:
         if isinstance(effect, effects.Apply | effects.WriteSuperblocks):
             state = effect.entry.state
-            if not isinstance(state, ArrayState):
-                return WorkOrigin(None, Urgency.START)
             before = self._states.pop((type(effect), state.uuid), None)
             before = before or self._states.get((effects.Apply, state.uuid))
             if not state.released:

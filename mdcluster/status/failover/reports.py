@@ -17,8 +17,10 @@ from mdcluster.control.failover import (
     state_text,
     summary,
 )
-from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cluster import (
+    ClusterState,
+    array_states,
+)
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.failover import Failover, Mode, Phase, Stage
 from mdcluster.core.model.ids import ArrayId, NodeId
@@ -37,7 +39,7 @@ ArrayNames = Mapping[ArrayId, str]
 
 
 def array_names(view: NodeView) -> ArrayNames:
-    return {e.state.uuid: e.state.name for e in view.entries if isinstance(e.state, ArrayState)}
+    return {state.uuid: state.name for state in array_states(view.entries)}
 
 
 def is_managed(failover: Failover | None) -> bool:

@@ -37,7 +37,7 @@ BUGS = {
     "a_brief_fault_moves": (policy, "_FAULT_GRACE", 0, "faults"),
     "moves_to_an_unfit_node": (policy, "fit_nodes", lambda nodes, _: nodes, "faults"),
     "failed_move_stays_down": (policy, "abandons_release", lambda *_: False, "returns"),
-    "failed_drain_is_repeated": (policy, "why_move_failed", lambda *_: "", "returns"),
+    "failed_drain_is_repeated": (policy, "why_move_failed", lambda *_: None, "returns"),
     "repeated_drain_skips_the_standby": (rules, "without_failures", lambda group: group, "repeats"),
     "suspended_move_is_healthy": (policy, "left_alone", lambda group: group, "returns"),
     "a_move_makes_it_writable": (policy, "with_readonly", lambda group, _: group, "readonly"),

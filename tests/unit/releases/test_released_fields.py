@@ -67,7 +67,7 @@ def fields_in_use(value):
 
 
 def fields_of(hint, level):
-    for part in get_args(hint):
+    for part in get_args(getattr(hint, "__bound__", hint)):
         yield from fields_of(part, level)
     if dataclasses.is_dataclass(hint) and getattr(hint, "SINCE", 0) <= level:
         yield hint, ""

@@ -208,13 +208,13 @@ def eligible_nodes(
     return nodes
 
 
-def why_move_failed(cluster: ClusterState, failover: Failover, new_owner: str) -> str:
+def why_move_failed(cluster: ClusterState, failover: Failover, new_owner: str) -> str | None:
     """Return why the failover, which is about to start on `new_owner`, is back on the node that a
-    move has left. Return '' if there is no failed move."""
+    move has left. Return None if there is no failed move."""
     if new_owner != failover.origin:
-        return ""
+        return None
     if failover.failed_move or is_candidate(cluster, failover, new_owner):
-        return failover.failed_move
+        return failover.failed_move or None
     if failover.cause is Cause.SERVICE_FAILED and failover.failures:
         return clipped(f"on {failover.failures[-1].node}, {failover.failures[-1].detail}")
     return failover.problem or "no other candidate could take it"

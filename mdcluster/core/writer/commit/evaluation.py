@@ -38,7 +38,11 @@ from mdcluster.core.model.changes import (
     TransferWriter,
     VoterChange,
 )
-from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cluster import (
+    ClusterState,
+    array_states,
+    is_cluster_entry,
+)
 from mdcluster.core.model.cures import Hint, run_first, stop_arguments
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, DeviceId, Incarnation
 from mdcluster.core.model.reasons import Code, Refusal, conflict
@@ -142,8 +146,7 @@ class ProposalEvaluator:
         state = committed_state(about) if about else None
         if isinstance(proposal, FailoverProposal) or not isinstance(state, ArrayState):
             return None
-        committed = committed_state(self._pipelines()[CLUSTER_KEY])
-        assert isinstance(committed, ClusterState)
+        committed = committed_cluster(self._pipelines())
         refusal = lifecycle.command_refusal(committed, state, proposal.change)
         return refusal or lifecycle.command_refusal(
             self._stable_state.cluster, state, proposal.change
@@ -178,8 +181,7 @@ class ProposalEvaluator:
         self, pipeline: Pipeline, after: ArrayState | ClusterState, first: tuple[Change, ...]
     ) -> Refusal | None:
         """Return the limit that `after` exceeds, or None. Commits in flight count too."""
-        before, cluster = committed_state(pipeline), committed_state(self._pipelines()[CLUSTER_KEY])
-        assert isinstance(cluster, ClusterState)
+        before, cluster = committed_state(pipeline), committed_cluster(self._pipelines())
         if isinstance(after, ClusterState):
             count = len(self.other_arrays(CLUSTER_KEY))
             if after.witness is not None and cluster.witness is None:
@@ -207,8 +209,7 @@ class ProposalEvaluator:
     ) -> ArrayState | ClusterState | Refusal:
         state = committed_state(pipeline)
         change = proposal.change
-        cluster = committed_state(self._pipelines()[CLUSTER_KEY])
-        assert isinstance(cluster, ClusterState)
+        cluster = committed_cluster(self._pipelines())
         if why := self._upgrade.refusal((change,), cluster):
             return why
         if isinstance(change, Reconfigure):
@@ -228,12 +229,10 @@ class ProposalEvaluator:
             serial = last_sync_serial_of_released(self._stable_state.cluster, change.array)
             change = replace(change, state=replace(change.state, last_sync_serial=serial))
         if isinstance(change, VoterChange):
-            assert isinstance(state, ClusterState)
-            return change_voters(state, change)
+            return change_voters(cluster, change)
         if isinstance(change, ForgetArray):
-            assert isinstance(state, ClusterState)
             stopped = any(isinstance(step, StopArray) for step in first)
-            return self._add_tombstone(state, change, stopped=stopped)
+            return self._add_tombstone(cluster, change, stopped=stopped)
         if isinstance(change, TransferWriter):
             assert state is not None
             return self._transfer_refusal(change) or state
@@ -252,8 +251,8 @@ class ProposalEvaluator:
         running_nodes: tuple[Incarnation, ...],
         first: tuple[Change, ...],
     ) -> ArrayState | Refusal:
-        state, cluster = committed_state(pipeline), committed_state(self._pipelines()[CLUSTER_KEY])
-        assert isinstance(cluster, ClusterState) and not isinstance(state, ClusterState)
+        state, cluster = committed_state(pipeline), committed_cluster(self._pipelines())
+        assert not isinstance(state, ClusterState)
         if state is not None and self._is_being_forgotten(pipeline):
             return conflict(f"{state.name} is being removed from the cluster")
         alone = not first and isinstance(change, _SINGLE_ARRAY_CHANGES)
@@ -536,7 +535,7 @@ class ProposalEvaluator:
         forgotten = {c.array for c in first if isinstance(c, ForgetArray)}
         pipelines = (t for t in self._pipelines().values() if t.key not in forgotten)
         entries = (e for t in pipelines for e in (t.committed, t.entry) if e is not None)
-        states = [e.state for e in entries if isinstance(e.state, ArrayState)]
+        states = array_states(entries)
         return protection(change.device, change.path, states)
 
 
@@ -587,3 +586,9 @@ def _why_await_repair(state: ArrayState | None, change: Change) -> str | None:
 
 def committed_state(pipeline: Pipeline) -> ArrayState | ClusterState | None:
     return pipeline.committed.state if pipeline.committed else None
+
+
+def committed_cluster(pipelines: Mapping[str, Pipeline]) -> ClusterState:
+    entry = pipelines[CLUSTER_KEY].committed
+    assert is_cluster_entry(entry), "a writer commits the cluster entry first"
+    return entry.state

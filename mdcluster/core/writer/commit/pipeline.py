@@ -7,7 +7,11 @@ from enum import StrEnum
 
 from mdcluster.core.model.array import ArrayState, LeaveRecord
 from mdcluster.core.model.changes import BumpEventCount, Change
-from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.cluster import (
+    ArrayEntry,
+    ClusterState,
+    Entry,
+)
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Answer
 from mdcluster.core.rules.copies.verdicts import FailedWrites
@@ -105,8 +109,7 @@ class Pipeline:
         sent = self.sent_versions.get(incarnation, ZERO_VERSION)
         return tuple(sorted(device for device, at in self.failure_versions.items() if at > sent))
 
-    def note_failures(self, before: ArrayState, entry: Entry) -> None:
-        assert isinstance(entry.state, ArrayState)
+    def note_failures(self, before: ArrayState, entry: ArrayEntry) -> None:
         was, now = ({m.device for m in state.writable} for state in (before, entry.state))
         known = {m.device for m in (*entry.state.members, *entry.state.removed)} - now
         self.failure_versions = {d: at for d, at in self.failure_versions.items() if d in known}

@@ -7,7 +7,12 @@ from mdcluster.core.messages import (
     ReplicateAck,
 )
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone
+from mdcluster.core.model.cluster import (
+    ClusterState,
+    Entry,
+    Tombstone,
+    is_array_entry,
+)
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     DeviceId,
@@ -125,7 +130,7 @@ class Replication(Part):
             self._replies.answer(proposal, ReplyState.DONE)
             proposal.origin = None
         pipeline.blocks_writes |= blocks_writes(before, commit)
-        if isinstance(before, ArrayState):
+        if isinstance(before, ArrayState) and is_array_entry(entry):
             pipeline.note_failures(before, entry)
             self.hooks.on_committed(before, entry)
         self.env.notify(

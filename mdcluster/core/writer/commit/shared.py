@@ -7,7 +7,11 @@ from mdcluster.core.env import Env
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.cluster import (
+    ArrayEntry,
+    ClusterState,
+    Entry,
+)
 from mdcluster.core.model.ids import (
     CommitVersion,
     DeviceId,
@@ -32,7 +36,7 @@ class CommitHooks(Protocol):
     def keeps_quorum(self, voters: ClusterState) -> bool: ...
     def stop_unowned_sync(self, proposal: Proposal) -> str | None: ...
     def start_round(self, pipeline: Pipeline, proposal: Proposal) -> bool: ...
-    def on_committed(self, before: ArrayState, entry: Entry) -> None: ...
+    def on_committed(self, before: ArrayState, entry: ArrayEntry) -> None: ...
     def on_ready(self) -> None: ...
     def seek_write_path(
         self, state: ArrayState, version: CommitVersion, *, for_failure: bool = False

@@ -7,7 +7,10 @@ from mdcluster.core.effects import WriteSuperblocks
 from mdcluster.core.events import SuperblocksWritten
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import EndIncarnation
-from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.cluster import (
+    Entry,
+    is_array_entry,
+)
 from mdcluster.core.model.ids import (
     Incarnation,
 )
@@ -60,7 +63,7 @@ class SuperblockWrites(Part):
         self.write(pipeline)
 
     def write(self, pipeline: Pipeline) -> None:
-        assert pipeline.entry is not None and isinstance(pipeline.entry.state, ArrayState)
+        assert is_array_entry(pipeline.entry)
         if pipeline.writing_superblocks or not (
             self.election.may_open_gate and self.election.has_lease
         ):

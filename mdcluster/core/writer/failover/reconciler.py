@@ -47,7 +47,7 @@ from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.fitness import Condition, doubtful_failovers, has_doubts
 from mdcluster.core.rules.failover.migration import Fate, Holder
 from mdcluster.core.writer.commit.commits import Commits
-from mdcluster.core.writer.commit.evaluation import committed_state
+from mdcluster.core.writer.commit.evaluation import committed_cluster, committed_state
 from mdcluster.core.writer.commit.rounds import Rounds
 from mdcluster.core.writer.commit.shared import is_starting_or_stopping, pending_proposals
 from mdcluster.core.writer.failover.failed_starts import FailedStarts
@@ -153,9 +153,7 @@ class FailoverReconciler:
 
     @property
     def _cluster(self) -> ClusterState:
-        cluster = committed_state(self._commits.pipelines[CLUSTER_KEY])
-        assert isinstance(cluster, ClusterState)
-        return cluster
+        return committed_cluster(self._commits.pipelines)
 
     def _state(self, array: ArrayId) -> ArrayState | None:
         pipeline = self._commits.pipelines.get(array)
@@ -386,7 +384,7 @@ class FailoverReconciler:
         epochs = tuple(rules.join_epoch_of(state, node) for state in states)
         ownership = Ownership(node, epochs, Stage.STARTING, failover.restarts)
         name = self._env.name_of(node.node)
-        failed_move = policy.why_move_failed(self._cluster, failover, name)
+        failed_move = policy.why_move_failed(self._cluster, failover, name) or ""
         failover = self._starts.after_placement(failover, name, placement, hosts)
         return replace(
             failover, ownership=ownership, target="", problem="", failed_move=failed_move
