@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -26,6 +27,8 @@ from mdcluster.version import VERSION
 
 COMMAND_TIMEOUT_S = 10
 _JOURNALCTL = ("journalctl", "--quiet", "--no-pager", "--output=short-iso", "--lines=2000")
+_BOOT_OPTIONS = re.compile(r"(?i)(command line:|command line parameters).*")
+"""A host that boots from iSCSI has its CHAP password among the kernel's options."""
 _STDERR = Path("/proc/self/fd/2")
 _COMMANDS = {
     "kernel.log": (*_JOURNALCTL, "--dmesg"),
@@ -142,4 +145,4 @@ def _host_summary() -> list[str]:
 
 def _run(command: tuple[str, ...]) -> list[str]:
     done = run_program(command, COMMAND_TIMEOUT_S)
-    return (done.stdout + done.stderr).splitlines()
+    return [_BOOT_OPTIONS.sub(r"\1 (hidden)", x) for x in (done.stdout + done.stderr).splitlines()]

@@ -79,6 +79,7 @@ class LocalHost:
         if self.read(file) != expected:
             raise SetupError(f"{self._files[file]} has just changed; run the command again")
         host_changes.replace_with_backup(self._files[file], text, private=private)
+        host_changes.protect_secrets(self._files[ConfigFile.SETTINGS])
 
     def disks(self, patterns: list[str]) -> list[DiskInfo]:
         return [disks.describe(path) for path in candidate_paths(patterns)]
@@ -145,6 +146,7 @@ class LocalHost:
             raise SetupError(f"{error.refusal.cause}; to overwrite it, run {cure}") from None
 
     def check(self) -> None:
+        host_changes.protect_secrets(self._files[ConfigFile.SETTINGS])  # It may be unchanged.
         options = [f"--clusterips={self._files[ConfigFile.CLUSTERIPS]}"]
         options += [f"--config={self._files[ConfigFile.SETTINGS]}"]
         options += [f"--name={self._name}"] if self._name else []

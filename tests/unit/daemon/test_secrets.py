@@ -1,0 +1,61 @@
+"""Neither set-up nor a bug report shows a password to other users."""
+
+import stat
+
+import pytest
+
+from mdcluster.control.provision import CommandResult, ConfigFile
+from mdcluster.daemon import host_changes
+from mdcluster.daemon.checks import bundle
+from mdcluster.daemon.provision.host import LocalHost
+
+SECRET = "[fence.agent]\ncommand = '/x'\noptions = { password = 'swordfish' }\n"
+PLAIN = "[cluster]\nname = 'prod'\n"
+
+
+def host_with(folder, text, mode):
+    (folder / "mdcluster.toml").write_text(text)
+    (folder / "mdcluster.toml").chmod(mode)
+    return LocalHost(folder / "mdcluster.toml", folder / "clusterips", None)
+
+
+def modes(folder):
+    """Return the modes of the settings and then of their backups."""
+    return [stat.S_IMODE(file.stat().st_mode) for file in sorted(folder.glob("mdcluster.toml*"))]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "mode", "expected"),
+    [
+        (SECRET, SECRET + PLAIN, 0o644, [0o600, 0o600]),
+        (SECRET, SECRET + PLAIN, 0o640, [0o640, 0o640]),
+        (SECRET, PLAIN, 0o644, [0o644, 0o600]),
+        (PLAIN, SECRET, 0o644, [0o600, 0o644]),
+    ],
+)
+def test_each_file_with_a_password_is_closed_to_other_users(tmp_path, old, new, mode, expected):
+    host_with(tmp_path, old, mode).write(ConfigFile.SETTINGS, new, old, "password" in new)
+    assert modes(tmp_path) == expected
+
+
+def test_settings_that_need_no_change_are_closed_too(tmp_path, monkeypatch):
+    monkeypatch.setattr(host_changes, "run", lambda _: CommandResult(0, "", ""))
+    host_with(tmp_path, SECRET, 0o644).check()
+    assert modes(tmp_path) == [0o600]
+
+
+def test_a_report_has_no_kernel_command_line(tmp_path, monkeypatch):
+    option = "netroot=iscsi:me:swordfish@192.0.2.1::::iqn"
+    (tmp_path / "log").write_text(
+        f"kernel: Command line: ro {option}\nkernel: Kernel command line: ro {option}\n"
+        f'kernel: Unknown kernel command line parameters "{option}", will be passed on\n'
+        "kernel: md: data-check of RAID array\n"
+    )
+    monkeypatch.setattr(bundle, "_COMMANDS", {"kernel.log": ("cat", str(tmp_path / "log"))})
+    monkeypatch.setattr(bundle, "_journal", list)
+    (tmp_path / "toml").write_text(f"[paths]\nstate_dir = '{tmp_path}'\n")
+    lines = dict(bundle.files_without_daemon(tmp_path / "toml", tmp_path / "none"))["kernel.log"]
+    assert [line for line in lines if not line.endswith("(hidden)")] == [
+        "kernel: md: data-check of RAID array"
+    ]
+    assert len(lines) == 4 and "swordfish" not in "".join(lines)
