@@ -34,6 +34,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.node import Node
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.rules import arrays, bitmaps, snapshots
@@ -164,7 +165,7 @@ _LOSES_BITS = {"crash_loses_bits": True, "quirks": Quirks(kernel_md=True)}
 
 def _fail_as_if_repaired(state, change, context):
     failed = arrays._fail_member(replace(state, repair_sectors=None), change, context)
-    if isinstance(failed, str):
+    if isinstance(failed, Refusal):
         return failed
     return replace(failed, repair_sectors=state.repair_sectors)
 

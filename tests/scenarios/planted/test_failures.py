@@ -5,6 +5,7 @@ import pytest
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.replica import Replica
+from mdcluster.core.model.reasons import conflict
 from mdcluster.core.writer.commit.dry_run import DryRunner
 from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
 from mdcluster.core.writer.commit.round_planner import RoundPlanner
@@ -75,7 +76,7 @@ def test_a_dry_run_that_is_refused_for_a_wait_is_caught(monkeypatch):
 
     def impatient(self, pipeline, ask, *rest):
         early = self._commits.evaluator.why_await_apply(pipeline, ask.change)
-        return early or outlook(self, pipeline, ask, *rest)
+        return conflict(early) if early else outlook(self, pipeline, ask, *rest)
 
     monkeypatch.setattr(DryRunner, "_plan_change", impatient)
     with pytest.raises(ScenarioError):

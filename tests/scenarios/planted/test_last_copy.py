@@ -75,7 +75,7 @@ BUGS = {
     "a shrink drops the list": (
         bad_sectors,
         "clip_to_array",
-        lambda state, _: _WITHIN(state),
+        lambda state: replace(_WITHIN(state), unreadable=bad_sectors.unreadable_ranges(state)),
         "shrink-keeps-unreadable",
     ),
     "every refusal is final": (

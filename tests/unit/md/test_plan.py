@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from mdcluster.core.model.array import ArrayState, BitmapSlot, Member, MemberState
 from mdcluster.core.model.changes import SetRaidDisks
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
+from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.reshape import complete_resize, set_raid_disks
 from mdcluster.md.driver import Driver
 from mdcluster.md.plan import (
@@ -434,7 +435,7 @@ def _stopped(state: ArrayState, which: int) -> ArrayState:
 def _reshaped(state: ArrayState, which: int) -> ArrayState:
     """Change the number of roles by the core's rules, or keep the state if they refuse."""
     disks = set_raid_disks(state, SetRaidDisks(ARRAY, which % 5 + 1), force=True)
-    return state if isinstance(disks, str) else disks
+    return state if isinstance(disks, Refusal) else disks
 
 
 def _resized(state: ArrayState, which: int) -> ArrayState:
