@@ -42,7 +42,7 @@ TESTED_ELSEWHERE = {
     # These cases occur only with the kernel driver.
     "path": "vm/test_sites.py::test_an_outage_fails_no_member",
     "nvme": "vm/test_nvme_box.py::test_the_printed_cures_bring_a_box_back",
-    "ungated": "vm/test_upgrade.py::test_running_arrays_get_error_gates_without_a_resync",
+    "ungated": "vm/test_upgrade.py::test_all_daemons_die_in_a_resync_and_one_node_is_upgraded_late",
     "catching_up": "vm/test_proofs.py::test_daemon_killed_and_restarted",
     "leaving": "vm/test_policy_leave.py::test_node_that_cannot_write_a_member_leaves",
     "A member is visible by two paths": "vm/test_cures.py::test_a_full_disk",
