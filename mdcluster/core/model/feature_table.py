@@ -22,6 +22,8 @@ class Feature(Enum):
 
     # These rows are not above the floor. Each comment names the risk from a daemon that is cut off.
 
+    # It has no gates, so its md may drop a member and acknowledge writes without it.
+    ERROR_GATES = 5, "Members are behind error gates, so a lost host's failed ones need less sync."
     # It expects a renewal at each heartbeat, and would take the writer for dead.
     SKIPPED_WITNESS_RENEWALS = 5, "The writer may skip lease renewals on an unneeded witness."
     # It cannot read a register that describes a log, and would lose the witness.

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.writer.commit.dropped_members import DroppedMembers
 from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
 from tests.scenarios.planted.check import assert_caught
@@ -36,6 +37,7 @@ BUGS = {
     "preemption_drops_nothing": (*_ignoring("on_preemption_started"), "dropped-by-preemption"),
     "report_is_forgotten": (*_ignoring("on_failure_reported"), "dropped-and-reported"),
     "gates_are_assumed": (*_assuming(path_retry_ms=2000), "dropped-without-gates"),
+    "old_host_has_gates": (Feature.ERROR_GATES, "level", 4, "dropped-level-4"),
     "former_writer_preempted_nobody": (
         *_assuming(uses_reservations=False),
         "dropped-under-former-writer",

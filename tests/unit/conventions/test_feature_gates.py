@@ -93,6 +93,7 @@ def test_the_source_asks_for_every_feature():
 def test_only_gates_that_concern_a_cut_off_daemon_outlast_the_floor():
     kept = {feature.name for feature in Feature if feature.level <= FLOOR_FEATURE_LEVEL}
     assert kept == {
+        "ERROR_GATES",
         "SKIPPED_WITNESS_RENEWALS",
         "WITNESS_LOG",
         "TIMED_WATCHDOG_FEEDS",

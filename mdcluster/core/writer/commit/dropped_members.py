@@ -6,6 +6,7 @@ the host therefore does not prove that the member has all acknowledged writes. T
 full recovery if:
 
 * there are no error gates, so that any lost path can make md drop it;
+* the host has not answered this writer, and may have run a release without error gates;
 * the host has reported an error on it that no error gate held;
 * this writer may have preempted the host on it, because a reservation conflict passes the gate.
   A member whose fence is deferred before that is preempted last, when the host can no longer write;

@@ -44,6 +44,7 @@ from mdcluster.core.model.cluster import (
     is_cluster_entry,
 )
 from mdcluster.core.model.cures import Hint, run_first, stop_arguments
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, DeviceId, Incarnation
 from mdcluster.core.model.reasons import Code, Refusal, conflict
 from mdcluster.core.quorum.stable_state import (
@@ -122,7 +123,12 @@ class ProposalEvaluator:
         self._pipelines = pipelines
         self._lagging_nodes = lagging_nodes
         self._progress = progress
-        self._previous_writers = stable_state.cluster.writers[-1:]
+        cluster = stable_state.cluster
+        self._previous_writers = cluster.writers[-1:]
+        # This holds for the whole term, as the level may rise before a rebooted host is fenced.
+        self._may_have_ungated_hosts = cluster.is_below_floor and not cluster.supports(
+            Feature.ERROR_GATES
+        )
 
     def evaluate(
         self,
@@ -311,7 +317,10 @@ class ProposalEvaluator:
             return state  # the change is late, and has no effect
         # No writer preempts itself, and a host that has answered since could report its errors.
         has_known_past = host in pipeline.applied_by or host in self._previous_writers
-        if config.path_retry_ms is None or (config.uses_reservations and not has_known_past):
+        may_lack_gates = config.path_retry_ms is None or (
+            self._may_have_ungated_hosts and host not in pipeline.applied_by
+        )
+        if may_lack_gates or (config.uses_reservations and not has_known_past):
             return with_full_recoveries(state, change.unsent_failures)
         return with_full_recoveries(state, pipeline.dropped_members.of(host))
 
