@@ -191,5 +191,5 @@ def _error_gate_waits(
         yield WaitInfo(names.get(array, array), text, 0, WaitCause.PATH.value, (device,), ends)
     for array, device in driver.ungated():
         text = f"{device} has no error gate on {node}, so a path failure can lose writes"
-        ends = "all nodes are upgraded, the array is writable and in sync, and a mirror works"
+        ends = "the array is writable and in sync, and a mirror works"
         yield WaitInfo(names.get(array, array), text, 0, WaitCause.UNGATED.value, (device,), ends)
