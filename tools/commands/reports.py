@@ -72,7 +72,8 @@ def _resolve_names(given: tuple[str, ...], client: Client) -> frozenset[str]:
     names = {array.uuid: array.name for array in known} | {a.name: a.name for a in known}
     for name in given:
         if name not in names:
-            raise RefusedError(Verb.WHY, Refusal(Code.FAILED, f"no array {name} in this cluster"))
+            cause = f"no array {name} in this cluster"
+            raise RefusedError(Verb.WHY, Refusal(Code.NOT_FOUND, cause))
     return frozenset(names[name] for name in given)
 
 
