@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 
+from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from tests import released
 from tests.cluster.support.commands import assert_succeeded, create, mdcadm, refusal
 from tests.cluster.support.failovers import Failover
@@ -217,7 +218,7 @@ def test_a_failover_of_the_last_release_moves_throughout_an_upgrade(tmp_path):
         )
         cluster.until_runs_on(node)
 
-    old = released.install(tmp_path / "old", "a8d0b702")
+    old = released.install(tmp_path / "old", released.PREVIOUS)
     with MixedFailover(tmp_path) as cluster:
         for daemon in cluster.daemons.values():
             daemon.python = old
@@ -230,6 +231,6 @@ def test_a_failover_of_the_last_release_moves_throughout_an_upgrade(tmp_path):
                 move(node)
         for node in "bc":
             upgrade(node, owner="a")
-        cluster.until(lambda: cluster["c"].status().feature_level > 7, "the level rises")
+        cluster.until(lambda: cluster["c"].status().feature_level == MAX_FEATURE_LEVEL, "the level")
         cluster.until_runs_on("a")
         move("c")

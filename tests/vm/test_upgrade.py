@@ -209,7 +209,8 @@ def start_old_cluster(cluster, commit):
     for guest in cluster.lab.guests:
         python = released.install(guest.machine.folder / f"{commit}-{uuid4()}", commit)
         cluster.command = [*python, "-m", "mdcluster.daemon.main"]
-        cluster.configure(guest, timing=TIMING)
+        # These daemons always start together, so none has to wait long for another.
+        cluster.configure(guest, timing=TIMING | {"evict_ms": 30000})
         cluster.start(guest.name)
     cluster.writer()
     for disk in MEMBERS["data"]:
