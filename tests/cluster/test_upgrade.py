@@ -173,8 +173,9 @@ def test_a_forgotten_daemon_of_an_older_release_is_refused_and_no_second_writer(
 
         with cluster.loads() as loads:
             upgrade(first)
-            first.until_text("too old to connect")
-            forgotten.until_text("do not overlap")
+            for daemon in (first, forgotten):  # Either may be the one that refuses the other.
+                daemon.until_text("do not overlap")
+                daemon.until_text("the node with the lower numbers")
             for load in loads:
                 load.await_progress("bc")
             assert not first.status().writer

@@ -177,6 +177,7 @@ def test_all_daemons_die_in_a_resync_and_one_node_is_upgraded_late(lab, commit, 
         cluster.change(Verb.READD, "d4", "files")
         for array in ("files", "data"):
             cluster.until_in_sync(array)
+        until_gated(cluster, early)  # The arrays of 0.2 had no error gates.
         assert {cluster.status(name).feature_level for name in names} == {level}
 
         cluster.boot_and_start(late.name)
@@ -188,10 +189,7 @@ def test_all_daemons_die_in_a_resync_and_one_node_is_upgraded_late(lab, commit, 
         )
         cluster.until_running("data", *cluster.daemons)
         load.start(late)
-        for array, disks in MEMBERS.items():
-            cluster.until(
-                lambda a=array, d=disks: all(gates.is_gated(g, d, a) for g in lab.guests), "gates"
-            )
+        until_gated(cluster, lab.guests)
         load.progress()
     first.run("touch /run/enough")
     assert files.wait(TIMEOUT_S) == 0
@@ -202,6 +200,13 @@ def test_all_daemons_die_in_a_resync_and_one_node_is_upgraded_late(lab, commit, 
     assert load.verify(map(cluster.image, MEMBERS["data"]))
     assert_identical(map(cluster.image, MEMBERS["files"]))
     assert {asked.target for asked in lab.fence.requests if asked.action == "off"} == {late.name}
+
+
+def until_gated(cluster, guests):
+    cluster.until(
+        lambda: all(gates.is_gated(g, MEMBERS[array], array) for g in guests for array in MEMBERS),
+        "every member has an error gate",
+    )
 
 
 def start_old_cluster(cluster, commit):
