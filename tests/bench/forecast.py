@@ -1,7 +1,4 @@
-"""The cost of the forecast: the command's time, and the idle CPU time that its checks add.
-
-Feature level 7 has no checks, so a cluster that is held at that level is the baseline.
-"""
+"""The cost of the forecast: the command's time, and the idle CPU time with its checks."""
 
 import subprocess
 import time
@@ -19,31 +16,27 @@ FAILOVERS = 16
 RUNS = 5
 IDLE_S = 60.0
 """Both the slowest check and the refresh of the superblocks have this period."""
-HOLD = "[policy]\nfeature_level_max = 7\n"
 PROGRAMS = "[failover]\nstart_program = '/bin/true'\nstop_program = '/bin/true'\n"
 
 
 def costs(base: Path, arrays: int) -> list[Figure]:
-    base.mkdir()
     part = f"forecast: 3 nodes x {arrays}"
-    with _cluster(base / "8", arrays, "") as cluster:
+    with _cluster(base, arrays) as cluster:
         cluster.until(lambda: _has_forecast(cluster), "a forecast")
-        after = _idle_percent(cluster, f"{part}: level 8")
+        percent = _idle_percent(cluster, part)
         times_s = [_what_if_s(cluster) for _ in range(RUNS)]
-    with _cluster(base / "7", arrays, HOLD) as cluster:
-        before = _idle_percent(cluster, f"{part}: level 7")
     note = f"{min(FAILOVERS, arrays)} failovers, n={RUNS}, worst {max(times_s):.2f} s"
-    idle = f"{after:.2f} - {before:.2f} %, mean of the daemons over {IDLE_S:g} s"
+    idle = f"mean of the daemons over {IDLE_S:g} s"
     return [
         Figure(part, "mdcadm --what-if, p50", percentile(times_s, 0.5), "s", 1.0, note=note),
-        Figure(part, "idle CPU, above level 7", after - before, "%", 1.0, note=idle),
+        Figure(part, "idle CPU", percent, "%", note=idle),
     ]
 
 
 @contextmanager
-def _cluster(base: Path, arrays: int, settings: str) -> Iterator[BenchLab]:
+def _cluster(base: Path, arrays: int) -> Iterator[BenchLab]:
     base.mkdir()
-    with BenchLab(base, 3, settings=PROGRAMS + settings, default_timings=True) as cluster:
+    with BenchLab(base, 3, settings=PROGRAMS, default_timings=True) as cluster:
         cluster.start_all()
         scale._grow(cluster, arrays)
         for name in (f"r{number}" for number in range(min(FAILOVERS, arrays))):

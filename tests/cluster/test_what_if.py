@@ -7,6 +7,7 @@ from itertools import product
 import pytest
 
 from mdcluster.control.arrays import Health
+from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL
 from tests.cluster.support.commands import assert_succeeded, create, mdcadm, refusal
 from tests.cluster.support.harness import Cluster
 from tests.cluster.support.standbys import Standbys
@@ -165,20 +166,17 @@ def test_a_fence_agent_that_is_broken_only_on_the_survivors(tmp_path):
         cluster.until(lambda: cluster.loss_of("a")[0]["verdict"] == "moves", "b has tried again")
 
 
-def test_a_held_level_makes_the_forecast_unknown_but_leaves_health_alone(tmp_path):
+def test_a_level_limit_below_the_floor_does_not_switch_the_forecast_off(tmp_path):
     with Standbys(tmp_path, "[policy]\nfeature_level_max = 7") as cluster:
         cluster.start_failover()
-        outcome, reason = cluster.loss_of("a")
-        assert outcome["verdict"] == "unknown" and "feature level 8" in reason
-        status = cluster["a"].status()
-        assert status.forecast.state == "unknown"
-        assert not [wait for wait in status.problems if wait.cause == "forecast"]
+        cluster.until(lambda: cluster.loss_of("a")[0]["verdict"] == "moves", "a forecast")
+        assert cluster["a"].status().feature_level >= FLOOR_FEATURE_LEVEL
 
 
 def test_examples_names_and_errors(tmp_path):
     with Cluster(tmp_path) as cluster:
         cluster.start_all()
-        cluster.until(lambda: "moves to" in mdcadm(cluster, "a", "--what-if").stdout, "level 8")
+        cluster.until(lambda: "moves to" in mdcadm(cluster, "a", "--what-if").stdout, "a forecast")
         assert "these are examples" in mdcadm(cluster, "a", "--what-if").stdout
         create(cluster, "a", "r", [cluster.image(x, 8) for x in "xy"], "--assume-clean")
         ran = mdcadm(cluster, "a", "--what-if")
