@@ -16,7 +16,7 @@ FIRST_FEATURE_LEVEL = 2
 """The feature level of the first release, whose records every later release can read."""
 FLOOR_FEATURE_LEVEL = 9
 """The feature level of the previous release, and the lowest that this program offers to a peer."""
-MAX_FEATURE_LEVEL = 9
+MAX_FEATURE_LEVEL = 10
 """The highest feature level that this program supports."""
 
 T = TypeVar("T")
