@@ -16,6 +16,7 @@ EXIT_ADDRESS_UNUSABLE = 4
 EXIT_CONTROL_SOCKET = 5
 EXIT_STATE_FULL = 6
 EXIT_WATCHDOG = 7
+EXIT_DANGER = 8  # only from `--check`
 EXIT_INTERNAL_ERROR = 70  # EX_SOFTWARE of sysexits.h
 
 _CODES: tuple[tuple[type[Exception], int], ...] = (

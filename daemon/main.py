@@ -29,7 +29,7 @@ from mdcluster.control.checkup import Topic
 from mdcluster.control.json_records import to_json
 from mdcluster.daemon.checks.advice import advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
-from mdcluster.daemon.exit_codes import exit_code
+from mdcluster.daemon.exit_codes import EXIT_DANGER, exit_code
 from mdcluster.daemon.keys import print_key
 from mdcluster.daemon.resources import tune_process
 from mdcluster.errors import MdclusterError
@@ -65,6 +65,7 @@ exit codes:
   5   the control socket is not available
   6   the state directory is full
   7   the watchdog is missing or unusable
+  8   --check found a danger that needs a cure
   70  internal or md driver error
 """
 
@@ -190,31 +191,44 @@ def _run_node(args: argparse.Namespace) -> int:
 
 
 def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.Namespace) -> int:
-    """Run `--check`. Return the exit code that a real start would give, so 0 despite warnings."""
+    """Run `--check`. Return the exit code that a real start would give, or else `EXIT_DANGER` if
+    there is a danger. Warnings do not change it."""
+    from mdcluster.daemon.checks.dangers import find_dangers  # noqa: PLC0415  a slow import
+
     address_warnings, errors = asyncio.run(_check_addresses(file, me))
     try:
         configured_watchdog(settings.fence.watchdog, settings.timing)
     except WatchdogError as error:
         errors.insert(0, error)  # A real start fails on the watchdog before it binds addresses.
-    paths = Path(args.config or SETTINGS_FILE), Path(args.clusterips)
-    found = [*configuration_findings(settings, file, *paths), *witness_findings(settings, file)]
+    settings_file, clusterips = Path(args.config or SETTINGS_FILE), Path(args.clusterips)
+    dangers = find_dangers(settings, settings_file, file, clusterips, me)
+    found = [*configuration_findings(settings, file, settings_file, clusterips)]
+    found += witness_findings(settings, file)
     found += checkup.warnings(Topic.SETTINGS, *address_warnings)
-    verdict = _WOULD_NOT_START if errors else "mdclusterd can start"
+    found = [finding for finding in found if finding not in dangers]
+    if errors:
+        code, verdict = exit_code(errors[0]), _WOULD_NOT_START
+    elif dangers:
+        code, verdict = EXIT_DANGER, "this node is not safe"
+    else:
+        code, verdict = 0, "mdclusterd can start"
+    if dangers:
+        verdict += f"; {plural(len(dangers), 'danger')} to cure"
     if found:
         verdict += f"; {plural(len(found), 'warning')} to act on"
     if args.json:
-        found += checkup.errors(Topic.HOST, *map(str, errors))
+        found += [*dangers, *checkup.errors(Topic.HOST, *map(str, errors))]
         _print_verdict(verdict, [me.name], found, [*advice(settings)])
-        return exit_code(errors[0]) if errors else 0
+        return code
     rows = [f"this node: {me.name}", "nodes:", *_node_rows(file), *describe_fencing(settings)]
     print("\n".join(rows), flush=True)
-    for finding in found:
-        print(f"mdclusterd: warning: {finding.text}", file=sys.stderr)
-    for finding in advice(settings):
-        print(f"mdclusterd: advice: {finding.text}", file=sys.stderr)
-    codes = [_report_error(error) for error in errors]
+    for kind, findings in (("warning", found), ("advice", advice(settings)), ("danger", dangers)):
+        for finding in findings:
+            print(f"mdclusterd: {kind}: {finding.text}", file=sys.stderr)
+    for problem in errors:
+        _report_error(problem)
     print(f"Verdict: {verdict}.")
-    return codes[0] if codes else 0
+    return code
 
 
 def _print_verdict(

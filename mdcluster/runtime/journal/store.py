@@ -370,6 +370,17 @@ class Store:
         self.compactions += 1
 
 
+def read_entries(state_dir: Path) -> list[Entry]:
+    """Return the stored entries, or none if there is no journal. This changes nothing and needs
+    no lock: an append in progress looks like a torn write, and a compaction replaces the file."""
+    path = state_dir / JOURNAL
+    try:
+        state = _load(path, _read(path))[0]
+    except FileNotFoundError:
+        return []
+    return [record.entry for record in state.entries.values()]
+
+
 def _frame(number: int, payload: bytes) -> bytes:
     head = _FRAME_HEADER.pack(MAGIC, len(payload), number, 0)
     return (

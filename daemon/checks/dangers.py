@@ -1,0 +1,71 @@
+"""The dangers: states that can lose data or leak secrets, and that only an administrator can cure.
+
+`mdclusterd --check` fails on a danger, and with it `mdcadm --setup`. An installation runs the same
+list with the new code before it replaces a file. So each check in `CHECKS` obeys these rules:
+
+* It changes nothing, and takes no lock. The previous release's daemon may be running.
+* It reads the host and the `NodeFacts`, and needs no daemon. Its calls may block.
+* It yields every danger that it finds, as an error that names its cure. The cure must be possible
+  while the previous release is installed.
+
+A danger does not by itself keep the daemon from starting, because a host whose daemon stays away is
+fenced.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from mdcluster.config.clusterips import ClusterFile, NodeLine
+from mdcluster.config.settings import Settings
+from mdcluster.control.checkup import Finding, Topic, errors
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState, array_states, is_cluster_entry
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
+from mdcluster.runtime.journal.store import StoreError, read_entries
+
+
+@dataclass(frozen=True, slots=True)
+class NodeFacts:
+    """A node's configuration, and the state that its daemon last stored."""
+
+    settings: Settings
+    settings_file: Path
+    cluster_file: ClusterFile
+    clusterips: Path
+    own_node: NodeLine
+    cluster: ClusterState | None  # None until the node has joined a cluster
+    arrays: tuple[ArrayState, ...]
+    member_paths: dict[DeviceId, str]  # where the daemon last saw each member; it may have moved
+
+
+# A check in a lower layer takes only what it needs, as in `lambda node: check(node.settings)`.
+CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = ()
+
+
+def find_dangers(
+    settings: Settings,
+    settings_file: Path,
+    cluster_file: ClusterFile,
+    clusterips: Path,
+    own_node: NodeLine,
+) -> list[Finding]:
+    state_dir, found = settings.paths.state_dir, list[Finding]()
+    try:
+        entries = read_entries(state_dir)
+    except StoreError as error:
+        entries = []
+        found += errors(Topic.HOST, str(error))
+    node = NodeFacts(
+        settings,
+        settings_file,
+        cluster_file,
+        clusterips,
+        own_node,
+        next((entry.state for entry in entries if is_cluster_entry(entry)), None),
+        array_states(entries),
+        load_path_cache(state_dir / PATH_CACHE_FILE),
+    )
+    return [*found, *(danger for check in CHECKS for danger in check(node))]
