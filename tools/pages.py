@@ -28,7 +28,7 @@ describes every option and exit code; `mdcadm --VERB --help` describes one verb.
 * **`--force`** with `--create` or `--add` never overwrites a member of another array of the
   cluster. Run `--zero-superblock` first.
 * **`--grow`** changes the size, the bitmap, or the number of devices of a raid1. Nothing that moves
-  data is supported. On a terminal, a shrink to a size without a unit asks first.
+  data is supported. A shrink needs `--accept-risk=NAME`, or a confirmation on a terminal.
 * **`--bitmap`.** Every node has its own bitmap, and `clustered` means the same as `internal`. With
   `none`, the crash of any node causes a full resync.
 * **`--action=repair`** keeps the data that most members have, and the first member's only in a tie.

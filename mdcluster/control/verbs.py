@@ -6,6 +6,8 @@ seven times as long to define, and the client starts anew for each command.
 Sizes are in 512-byte sectors. An array is given by name, UUID or `/dev/md/NAME`, and a node by name
 or UUID. A device is given by path, by UUID, or by one of mdadm's keywords: `failed`, `faulty`,
 `detached`, `missing`, `set-A` or `set-B`.
+
+`accept_risk` names the arrays or addresses for which a refusal `needs_acceptance` is overridden.
 """
 
 from enum import StrEnum
@@ -173,6 +175,7 @@ class ReleaseArgs(NamedTuple):
     proposal: str  # a unique ID for this request
     array: str
     force: bool = False
+    accept_risk: tuple[str, ...] = ()  # the array, if plain md may return wrong data
 
 
 class Scope(StrEnum):
@@ -255,6 +258,7 @@ class GrowArgs(NamedTuple):
     force: bool = False
     bitmap: str | None = None  # "internal" or "none"; cannot be combined with another change
     bitmap_chunk_sectors: int | None = None  # Given alone, it recreates the existing bitmap.
+    accept_risk: tuple[str, ...] = ()  # the array, to shrink it or to raise its block size
 
 
 class MemberArgs(NamedTuple):
@@ -262,6 +266,7 @@ class MemberArgs(NamedTuple):
     array: str
     device: str
     force: bool = False
+    accept_risk: tuple[str, ...] = ()  # the array, to raise its block size
 
 
 class ReplaceArgs(NamedTuple):
@@ -289,6 +294,7 @@ class ManageArgs(NamedTuple):
     force: bool = False
     write_mostly: tuple[str, ...] = ()  # added or re-added devices to mark write-mostly
     readwrite: tuple[str, ...] = ()  # re-added devices whose write-mostly flag is cleared
+    accept_risk: tuple[str, ...] = ()  # the array, to raise its block size
 
 
 class ManageResult(NamedTuple):
@@ -331,6 +337,7 @@ class EraseArgs(NamedTuple):
     proposal: str  # a unique ID for this request
     device: str
     force: bool = False  # True also accepts a member of another cluster.
+    accept_risk: tuple[str, ...] = ()  # the array, if this may be its best surviving copy
 
 
 class NodeArgs(NamedTuple):
@@ -391,9 +398,10 @@ class FailoverArgs(NamedTuple):
     candidates: tuple[str, ...] | None = None  # () means every voter
     with_arrays: tuple[str, ...] | None = None  # each is ARRAY or ARRAY:DIRECTORY
     reboot: bool | None = None  # True lets a fenced or stuck host reboot itself.
-    force: bool = False  # True accepts candidates that fail their check.
+    force: bool = False  # True accepts candidates that are down.
     drop_mounts: tuple[str, ...] = ()  # mount points that the failover no longer has
     guests: tuple[str, ...] | None = None  # libvirt's domains, in starting order
+    accept_risk: tuple[str, ...] = ()  # the array despite findings, or an address that is in use
 
 
 class FailoverMoveArgs(NamedTuple):

@@ -20,7 +20,7 @@ from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.adoption import adoption_problem
 from mdcluster.core.rules.arrays import apply_change
-from mdcluster.core.rules.copies import returns
+from mdcluster.core.rules.copies import returns, survivors
 from mdcluster.core.rules.copies.erasing import at_path_only, protection
 from mdcluster.core.rules.copies.older import with_way_back
 from mdcluster.core.rules.copies.records import Copies
@@ -34,6 +34,7 @@ from mdcluster.members.claims import describe_overwritten_data, why_not_claim
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.ownership import adopted_elsewhere_message
 from mdcluster.metadata.superblock import SECTOR
+from mdcluster.requests.acceptance import require_acceptance
 from mdcluster.requests.change_request import ChangeRequest, Changes, DeviceScans
 from mdcluster.requests.forced_start import changes_before_start
 from mdcluster.requests.names import (
@@ -181,7 +182,12 @@ def adopt(
 
 
 def release(args: verbs.ReleaseArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:
-    return ChangeRequest(changes.ReleaseArray(find_array(arrays, args.array).uuid), args.force)
+    state = find_array(arrays, args.array)
+    damage = survivors.release_refusal(Copies(state))
+    require_acceptance(damage, state, args.accept_risk)
+    # The writer has one override for unreadable sectors and for missing members.
+    force = args.force or (damage is not None and not state.degraded)
+    return ChangeRequest(changes.ReleaseArray(state.uuid), force)
 
 
 def stop(args: verbs.StopArgs, arrays: Sequence[ArrayState]) -> ChangeRequest:

@@ -39,6 +39,7 @@ from mdcluster.members.forks import ForkDetector
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
 from mdcluster.metadata.superblock import ROLE_MAX
 from mdcluster.requests import build, snapshots
+from mdcluster.requests.acceptance import is_accepted, require_acceptance
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.creation import create_or_replace
 from mdcluster.requests.exclusive import exclusive_change, with_local_owner
@@ -159,8 +160,9 @@ class RequestBuilder:
             array_bytes = max([state.block_bytes, *(x.block_bytes for x in members.values())])
             sizes = new.block_bytes, array_bytes
             raises = self._devices.md_raises_block_size
+            force = args.force and is_accepted(state, args.accept_risk)
             if refusal := block_size_refusal(
-                state, new.path, *sizes, force=args.force, md_raises=raises
+                state, new.path, *sizes, force=force, md_raises=raises
             ):
                 raise RequestError(refusal)
 
@@ -360,8 +362,9 @@ class RequestBuilder:
         if state is None or not had_role or seen.twin is not None or ends_array:
             return requests
         others = (await self._devices.present()).keys() - {seen.device}
-        warning = survivors.erasure_warning(Copies(state), seen.path, others) or ""
-        return (*requests[:-1], replace(requests[-1], warning=warning))
+        refusal = survivors.erasure_refusal(Copies(state), seen.path, others)
+        require_acceptance(refusal, state, args.accept_risk)
+        return requests
 
     async def _manage(self, _verb: Verb, args: verbs.ManageArgs) -> Changes:
         """Build the changes for several steps, each against the state that earlier steps leave."""
@@ -373,7 +376,7 @@ class RequestBuilder:
         for step, named in _expand_raid10_sets(args.steps, find_array(arrays, args.array)):
             device, by = new.get(named, named), new.get(step.by or "", step.by)
             one: MemberArgs | ReplaceArgs = MemberArgs(
-                args.proposal, args.array, device, args.force
+                args.proposal, args.array, device, args.force, args.accept_risk
             )
             if step.verb is Verb.REPLACE:
                 one = ReplaceArgs(args.proposal, args.array, device, by, args.force)

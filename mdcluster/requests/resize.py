@@ -8,10 +8,12 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import SetBitmap, SetSize
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules.bitmaps import CHUNK_MAX_SECTORS
+from mdcluster.core.rules.data_loss import shrink_refusal
 from mdcluster.core.rules.geometry import bitmap_pages_needed
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.metadata.layout import component_sectors
 from mdcluster.metadata.superblock import SECTOR
+from mdcluster.requests.acceptance import require_acceptance
 
 
 def resize(
@@ -23,6 +25,7 @@ def resize(
     # If a small spare or faulty member alone prevents growth, let the writer's refusal name it.
     if size == state.size_sectors:
         size = _new_size(args, state, min(rooms[m.device] for m in state.members if m.role >= 0))
+    require_acceptance(shrink_refusal(state, size), state, args.accept_risk)
     small = (m for m in state.members if m.data_size_sectors < size <= rooms[m.device])
     grown = tuple((m.device, rooms[m.device]) for m in small)
     change = SetSize(state.uuid, size, grown)

@@ -10,7 +10,7 @@ from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.records import Copies
-from mdcluster.core.rules.copies.survivors import split_warning
+from mdcluster.core.rules.copies.survivors import member_to_split, split_refusal
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
@@ -25,17 +25,15 @@ Paths = Mapping[DeviceId, str]
 def split(
     args: SplitArgs, view: NodeView, scans: DeviceScans, paths: Paths, now_s: int
 ) -> ChangeRequest:
-    """Split off a member, by default the last one, since pinned reads use the first member."""
     state = find_array(array_states(view), args.array)
-    member = max(state.in_sync, key=lambda m: m.role)
+    member = member_to_split(copies := Copies(state))
     if args.device:
         member = find_member(state, args.device, paths, scans.get(args.device))
     uuid, name = ArrayId(str(uuid4())), array_name_of(args.name)
     change = SplitMember(state.uuid, member.device, uuid, name, now_s)
-    path = paths.get(member.device, member.device)
-    return ChangeRequest(
-        change, args.force, warning=split_warning(Copies(state), member, path) or ""
-    )
+    if refusal := split_refusal(copies, member, paths.get(member.device, member.device)):
+        raise RequestError(refusal)
+    return ChangeRequest(change, args.force)
 
 
 def named_snapshot(args: Args, view: NodeView) -> tuple[ArrayState, Snapshot] | None:

@@ -65,6 +65,8 @@ def _field_words(field: str, value: Any) -> Iterator[str]:
             yield value
         case "devices":
             yield from value
+        case "accept_risk":
+            yield from (f"{option}={one}" for one in value)
         case "by":
             yield f"{option} {value}"
         case "write_mostly" | "readwrite":
@@ -84,6 +86,8 @@ def _failover_words(field: str, value: Any) -> Iterator[str]:
         yield from (f"--{field[:-1].replace('_', '-')}={one}" for one in value or ("",))
     elif field == "drop_mounts":
         yield from (f"--drop-mount={one}" for one in value)
+    elif field == "accept_risk":
+        yield from _field_words(field, value)
     elif value is False:
         yield f"--no-{field}"
     else:

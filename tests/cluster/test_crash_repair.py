@@ -50,7 +50,7 @@ def test_the_repair_yields_to_commands_and_survives_a_writer_transfer(
         (shown,) = json.loads(admin("b", "-D", "--json", "/dev/md/r"))["arrays"]
         assert (shown["sync"], shown["crash_repair"]["kind"]) == (None, "repair")
         admin("b", "--wait", "/dev/md/r", code=1)
-        admin("b", "--grow", "/dev/md/r", "--size=12M")
+        admin("b", "--grow", "/dev/md/r", "--size=12M", "--accept-risk=r")
         admin("b", "--transfer", "b")
         cluster.until(position, "it continues on the next writer")
         for name, daemon in cluster.daemons.items():

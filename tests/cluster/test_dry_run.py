@@ -54,7 +54,8 @@ def test_a_dry_run_prints_the_plan_and_changes_nothing(
     assert [one["node"] for one in result["plan"]["changes"][0]["nodes"]][1:] == ["a", "b", "c"]
     code, out, _ = run_mdcadm(follower, "--stop", "/dev/md/r", "--dry-run", "-v")
     assert code == 0 and "prepare : b: stops the array" in out
-    code, out, _ = run_mdcadm(follower, "--grow", "/dev/md/r", "--size", "4M", "--dry-run", "-v")
+    shrink = "--grow", "/dev/md/r", "--size", "4M", "--accept-risk=r"
+    code, out, _ = run_mdcadm(follower, *shrink, "--dry-run", "-v")
     assert code == 0 and "c: md: use 8192K of each member, expose 4096K of it" in out
     assert "Warning: data beyond the first 4096K of the array becomes inaccessible" in out
     code, out, _ = run_mdcadm(follower, "--transfer", follower.name, "--dry-run", "-v")

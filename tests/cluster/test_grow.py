@@ -141,7 +141,7 @@ async def _shrink_under_clients(cluster: TracedCluster, behind: int) -> None:
     clients = [await NbdClient.connect(path) for path in cluster.sockets("r").values()]
     for client in clients:
         await client.write(behind, b"x" * BLOCK_BYTES)
-    await asyncio.to_thread(grow, cluster, size_sectors=SMALL_SECTORS)
+    await asyncio.to_thread(grow, cluster, size_sectors=SMALL_SECTORS, accept_risk=("r",))
     for client in clients:
         for request in (client.write(behind, b"y" * BLOCK_BYTES), client.read(behind, BLOCK_BYTES)):
             with pytest.raises(NbdRequestError):

@@ -97,7 +97,7 @@ def test_plans_and_history_have_values_outcomes_and_only_names(
             f"r --re-add {b}",
             "--split r --name=snap",
             "--rejoin snap",
-            "--grow r --size=4M",
+            "--grow r --size=4M --accept-risk=r",
             "--action=check r",
             "--sync-speed=7M",
             "--sync-budget --max-syncs=2",
@@ -116,7 +116,8 @@ def test_plans_and_history_have_values_outcomes_and_only_names(
         asked = [e["text"] for e in found if e["event"] == "asked"]
         assert asked == [e["text"] for e in found if e["event"] == "completed"]
         assert len(asked) == len(lines)
-        assert {lines[2][2:], "--grow --size=4096K", "--sync-speed=7168K"} <= set(asked)
+        shrink = "--grow --size=4096K --accept-risk=r"
+        assert {lines[2][2:], shrink, "--sync-speed=7168K"} <= set(asked)
 
 
 @pytest.mark.soak

@@ -76,11 +76,13 @@ def test_a_shrink_asks_on_a_terminal_and_prints_the_way_back(cluster):
     _, *undo = shlex.split(terminal.screen().strip().splitlines()[-1])
     assert_succeeded(run_mdcadm(cluster["a"], *undo))
     assert cluster.until_in_sync("r").size_sectors == 16384
-    assert "r shrank from 8M to 100K" in assert_succeeded(run_mdcadm(cluster["a"], *words[1:]))
+    assert "--accept-risk=r" in refusal(cluster, "a", *words[1:], "--force")
+    shrunk = assert_succeeded(run_mdcadm(cluster["a"], *words[1:], "--accept-risk=r"))
+    assert "r shrank from 8M to 100K" in shrunk
 
 
-def test_a_shrink_to_a_size_with_a_unit_does_not_ask(cluster):
-    words = [f"--socket={cluster['a'].socket}", "--grow", "r", "--size=64K"]
+def test_a_shrink_whose_risk_is_accepted_does_not_ask(cluster):
+    words = [f"--socket={cluster['a'].socket}", "--grow", "r", "--size=64K", "--accept-risk=r"]
     with Terminal([sys.executable, "-m", "mdcluster.tools.mdcadm", *words]) as terminal:
         terminal.press(b"n\n")
         assert (terminal.wait_exit(), cluster.detail("r").size_sectors) == (0, 128)

@@ -71,7 +71,7 @@ def test_wrong_requests_change_nothing(tmp_path, capsys):
             f"--zero-superblock {leg}",
             f"-C other -l1 -n2 {leg} missing",
             "--split r --name=second",
-            "--grow r --size=4M",
+            "--grow r --size=4M --accept-risk=r",
             "--release r",
             "--readwrite snap",
         ]

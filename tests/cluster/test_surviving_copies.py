@@ -48,12 +48,14 @@ def test_a_snapshot_does_not_rejoin_without_a_source(mirror):
 
 
 @pytest.mark.soak
-def test_erasing_the_best_copy_warns(mirror):
+def test_erasing_the_best_copy_needs_the_name_of_its_array(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d1)
     mirror.must_succeed(Verb.STOP)
     d0.unplug()
-    assert "best surviving copy" in rig.run("a", Verb.ERASE, device=str(d1.path)).text
+    assert "best surviving copy" in rig.run("a", Verb.ERASE, device=str(d1.path), force=True).text
+    assert d1.superblock
+    assert rig.succeeds("a", Verb.ERASE, device=str(d1.path), accept_risk=(rig.name,))
     assert not d1.superblock
 
 

@@ -67,7 +67,7 @@ def test_shrink_and_grow_the_size(proof: Proof) -> None:
     use_first_half(proof)
     with proof.load() as load:
         load.progress()
-        mdcadm(proof, f"--grow {PATH} --force --size={HALF_BYTES // 1024}")
+        mdcadm(proof, f"--grow {PATH} --accept-risk={PATH} --size={HALF_BYTES // 1024}")
         until_all_show(proof, f" {HALF_BYTES // 1024} blocks")
         corrupt_second_half(proof)
         load.progress()

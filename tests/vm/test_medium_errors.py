@@ -40,7 +40,8 @@ def cluster(started, lab):
     guest = started.lab.guests[0]
     yield started
     print(started.logs(50), guest.run(MD_STATE).out)
-    guest.run(f"echo 0 > {SCSI}/opts; mdcadm --release --force data", timeout_s=TIMEOUT_S)
+    release = "mdcadm --release --force --accept-risk=data data"
+    guest.run(f"echo 0 > {SCSI}/opts; {release}", timeout_s=TIMEOUT_S)
     guest.run("rm -rf /var/lib/mdcluster/overwritten")
     guest.run(
         "for n in 1 2 3; do dd if=/dev/zero of=/dev/mapper/d$n bs=1M count=1 conv=fsync; done"

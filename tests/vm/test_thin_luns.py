@@ -77,7 +77,7 @@ def started(booted_lab):
 def cluster(started, lab):
     yield started
     print(started.logs(25))
-    run(started, "mdcadm --sync-speed=max; mdcadm --release --force data")
+    run(started, "mdcadm --sync-speed=max; mdcadm --release --force --accept-risk=data data")
     lab.guests[-1].run("for n in 1 2 3; do fallocate --punch-hole --length 10T /tmp/d$n; done")
 
 

@@ -35,6 +35,8 @@ class Command(threading.Thread):
     def run(self):
         admin = self._admin
         args = ARGS[self.verb](proposal=str(uuid.uuid4()), **self.args)
+        if self.verb is Verb.GROW or (self.verb is Verb.RELEASE and args.force):
+            args = args._replace(accept_risk=(args.array,))  # The models expect these losses.
         try:
             with Client(
                 admin.nodes[self._node].socket,

@@ -100,6 +100,8 @@ def _check_option_conflicts(command: Command) -> None:
             raise UsageError(f"--{name} is only meaningful with --detail or --examine")
     if command.has("dry-run") and not _is_change(command, actions):
         raise UsageError("--dry-run is only meaningful with a change")
+    if command.has("accept-risk") and not _is_change(command, actions):
+        raise UsageError("--accept-risk is only meaningful with a change")
     if command.has("json") and len(command.split_by_action()) > 1:
         raise UsageError("--json prints one document: give one action")
     if command.has("readonly") and command.has("readwrite"):

@@ -70,6 +70,11 @@ class Command:
         return name in self.options
 
     @property
+    def accepted_risks(self) -> tuple[str, ...]:
+        """The names given to `--accept-risk`, which the parser has joined with NUL."""
+        return tuple(filter(None, self.options.get("accept-risk", "").split("\0")))
+
+    @property
     def action(self) -> str:
         """The first step's action in misc mode, and otherwise the name of the mode."""
         return self.steps[0].action if self.mode is CliMode.MISC else self.mode

@@ -236,7 +236,7 @@ class _Parser:
 
     def _record_option(self, option: Option, value: str) -> None:
         old = self.options.get(option.name)
-        if old is not None and option.name in failover.LIST_OPTIONS:
+        if old is not None and option.name in (*failover.LIST_OPTIONS, "accept-risk"):
             self.options[option.name] += failover.SEPARATOR + value
             return
         if old == value or (old is not None and option.name in _FIRST_VALUE_WINS):

@@ -348,9 +348,9 @@ _GEOMETRY_OPTIONS: Final = (
         refused_in={CliMode.GROW: "changing the layout would require moving data"}),
     Option("size", "space used on each device, in KiB or with K, M, G, T", "SIZE",
         modes=_GEOMETRY_MODES, letter="z", support=_CLUSTER,
-        note="--grow can raise or lower it. Shrink the file system before lowering it, and check "
-        "it afterwards; a larger --size restores access to the truncated data. On a terminal, a "
-        "shrink to a size without a unit asks first, unless --force is given"),
+        note="--grow can raise or lower it. Lowering it needs --accept-risk, or a confirmation on "
+        "a terminal. Shrink the file system first; a larger --size restores access to the "
+        "truncated data"),
     Option("array-size", "size of the array as seen by applications", "SIZE", modes=_GROW,
         letter="Z", support=_REFUSED,
         note="use --size instead: it does not erase the truncated data, and a larger --size (or "
@@ -478,6 +478,9 @@ _ANY_MODE_OPTIONS: Final = (
         note="there is none by default: a cluster array is local to every node"),
     _any_mode_option("offroot", "ignored, as in mdadm"),
     _any_mode_option("json", "print JSON", support=_OWN),
+    _any_mode_option("accept-risk", "override a refusal for this array or address; repeatable",
+        "NAME", support=_OWN,
+        note="data can be lost. The refusal names the risk, and --force does not override it"),
     _any_mode_option("dry-run", "show what a change would do, without making it", support=_OWN,
         note="--verbose adds the steps of each node"),
     _any_mode_option("verbose", "print more detail", letter="v", support=_DIFFERS,
@@ -526,6 +529,7 @@ OPTIONS_BY_RELEASE: Final = (
     "pull-cables reboot test-storage undrain unit with-array",
     "retry-on-error short-timings what-if",
     "clear-failures cold drop-mount guest",
+    "accept-risk",
 )
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 

@@ -81,6 +81,8 @@ class ChangeRunner:
         fields |= {flag.replace("-", "_"): self.command.has(flag) for flag in action.flags}
         if action.subject:
             fields[action.subject] = step.daemon_path if action.subject == "device" else step.device
+        if "accept_risk" in ARGS[Verb(action.verb)]._fields:
+            fields["accept_risk"] = self.command.accepted_risks
         make_args: Callable[..., Args] = ARGS[Verb(action.verb)]
         return self.send(Verb(action.verb), make_args(new_proposal_id(), **fields))
 

@@ -20,7 +20,7 @@ def grow(runner: ChangeRunner) -> None:
         return
     args = grow_args(runner.command)
     before = _component_sectors(runner, args) if args.size_max else None
-    undo = _confirm_shrink(runner, args)
+    args, undo = _confirm_shrink(runner, args)
     reply = runner.send(Verb.GROW, args)
     if undo:  # Only refusals arrive with their cures, which the layout needs.
         reply = reply._replace(text=Hint.received(reply.text, (undo,)))
@@ -40,22 +40,23 @@ def grow(runner: ChangeRunner) -> None:
     runner.report_done(Verb.GROW, reply, text, action, array=args.array)
 
 
-def _confirm_shrink(runner: ChangeRunner, args: GrowArgs) -> Cure | None:
-    """Ask on a terminal before a shrink whose unit may be forgotten. Return the way back."""
+def _confirm_shrink(runner: ChangeRunner, args: GrowArgs) -> tuple[GrowArgs, Cure | None]:
+    """Ask on a terminal before a shrink. Return the arguments to send, and the way back."""
     is_attended = os.isatty(0) and runner.output.err.isatty() and not runner.command.has("json")
     if args.size_sectors is None or runner.dry_run or not is_attended:
-        return None
+        return args, None
     array = queries.detail(runner.client, args.array)
     if args.size_sectors >= array.size_sectors:
-        return None
-    warning = (
+        return args, None
+    question = (
         f"this shrinks {array_path(array.name)} from {size_option(array.size_sectors)} to "
         f"{size_option(args.size_sectors)} per member, and cuts off the data beyond that"
     )
-    lacks_unit = runner.command.options["size"].isdigit()
-    if lacks_unit and not args.force and not runner.output.ask(warning, "Shrink the array? "):
-        raise RefusedError(Verb.GROW, Refusal(Code.NEEDS_CONFIRMATION, "the size is unchanged"))
-    return mdcadm("--grow", array.name, f"--size={size_option(array.size_sectors)}")
+    if not args.accept_risk:
+        if not runner.output.ask(question, "Shrink the array? "):
+            raise RefusedError(Verb.GROW, Refusal(Code.NEEDS_ACCEPTANCE, "the size is unchanged"))
+        args = args._replace(accept_risk=(array.name,))
+    return args, mdcadm("--grow", array.name, f"--size={size_option(array.size_sectors)}")
 
 
 def grow_args(command: Command) -> GrowArgs:
@@ -74,6 +75,7 @@ def grow_args(command: Command) -> GrowArgs:
         size_max="size" in given and size is None,
         devices=command.daemon_paths,
         force=command.has("force"),
+        accept_risk=command.accepted_risks,
     )
 
 

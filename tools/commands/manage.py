@@ -40,7 +40,8 @@ def manage_args(command: Command) -> ManageArgs:
     if command.has("write-mostly") and not (flagged and all(x.startswith("/") for x in flagged)):
         raise values.UsageError("--write-mostly must precede the paths of devices to add or re-add")
     force = command.has("force")
-    return ManageArgs(new_proposal_id(), command.array, tuple(steps), force, flagged, cleared)
+    args = ManageArgs(new_proposal_id(), command.array, tuple(steps), force, flagged, cleared)
+    return args._replace(accept_risk=command.accepted_risks)
 
 
 def _change_members(runner: ChangeRunner, array: str) -> None:

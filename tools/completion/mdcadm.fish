@@ -156,6 +156,7 @@ complete -c mdcadm -l prefer -d 'with --failover - the preferred nodes, best fir
 complete -c mdcadm -l homehost -d 'host prefix for a new arrays name' -r
 complete -c mdcadm -l offroot -d 'ignored, as in mdadm'
 complete -c mdcadm -l json -d 'print JSON'
+complete -c mdcadm -l accept-risk -d 'override a refusal for this array or address; repeatable' -r
 complete -c mdcadm -l dry-run -d 'show what a change would do, without making it'
 complete -c mdcadm -l verbose -d 'print more detail'
 complete -c mdcadm -l quiet -d 'omit informational messages'

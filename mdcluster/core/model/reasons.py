@@ -29,6 +29,7 @@ class Code(StrEnum):
     LAST_COPY = "last_copy"
     NEEDS_FORCE = "needs_force"
     NEEDS_CONFIRMATION = "needs_confirmation"
+    NEEDS_ACCEPTANCE = "needs_acceptance"
     NEEDS_UPGRADE = "needs_upgrade"
     LIMIT = "limit"
     BUSY = "busy"

@@ -5,8 +5,9 @@ from dataclasses import replace
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Change, ForgetArray, ReleaseArray, SetSize
-from mdcluster.core.model.cures import mdcadm, size_option
+from mdcluster.core.model.cures import Hint, mdcadm, size_option
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, unreadable_ranges
@@ -18,6 +19,23 @@ def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[Devic
     return Copies(state, dict.fromkeys(devices, Evidence(DiskFinding.OVERWRITTEN, 0))).can_spare(
         device
     )
+
+
+def risk_refusal(subject: str, cause: str, cure: str) -> Refusal:
+    """Refuse a command that only `--accept-risk` with the name `subject` allows."""
+    hint = Hint(cure, f"; to go ahead anyway, give --accept-risk={subject}")
+    return Refusal(Code.NEEDS_ACCEPTANCE, cause, hint)
+
+
+def shrink_refusal(state: ArrayState, size_sectors: int) -> Refusal | None:
+    """The cluster cannot tell where the data on an array ends, so any shrink may cut some off."""
+    if not 0 < size_sectors < state.size_sectors:
+        return None
+    old = size_option(array_size_sectors(state))
+    new = size_option(array_size_sectors(replace(state, size_sectors=size_sectors)))
+    cause = f"this shrinks {state.name} from {old} to {new}, and cuts off the data beyond that"
+    hint = f"shrink its file system first, and then give --accept-risk={state.name}"
+    return Refusal(Code.NEEDS_ACCEPTANCE, cause, hint)
 
 
 def loss_warning(state: ArrayState, change: Change) -> str | None:

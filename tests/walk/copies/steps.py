@@ -522,7 +522,7 @@ class Steps:
         else:
             command = rig.run(self.node, Verb.RELEASE, force=self.rng.random() < 0.7)
         if command.outcome != DONE:
-            return command.code == Code.NEEDS_FORCE
+            return command.code in (Code.NEEDS_FORCE, Code.NEEDS_ACCEPTANCE)
         if listed and "sectors" not in command.text:
             raise Violation(
                 f"unannounced: blocks {listed} are lost; the answer is {command.text!r}"

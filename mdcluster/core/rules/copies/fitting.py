@@ -21,10 +21,12 @@ def block_size_refusal(
         return Refusal(Code.INVALID, cause, "choose another disk")
     cause += ": its file systems and partition tables may become unreadable"
     condition = "if they support the larger block size, which the array then keeps"
+    acceptance = f"--accept-risk={state.name}"
     if md_raises or not state.running:
-        return None if force else Refusal(Code.NEEDS_FORCE, cause, f"use --force {condition}")
+        hint = f"use --force {acceptance} {condition}"
+        return None if force else Refusal(Code.NEEDS_ACCEPTANCE, cause, hint)
     cure = mdcadm(*stop_arguments(state.name), risky=True)
-    cure = cure.then(state.name, "--add", "--force", path)
+    cure = cure.then(state.name, "--add", "--force", acceptance, path)
     cure = cure.then(*start_arguments(state.name, exclusive=state.exclusive))
-    hint = Hint(f"a running array cannot take it; {condition}, run ", cure)
-    return Refusal(Code.CONFLICT, cause, hint)
+    way = Hint(f"a running array cannot take it; {condition}, run ", cure)
+    return Refusal(Code.CONFLICT, cause, way)

@@ -11,13 +11,16 @@
 from collections.abc import Collection, Container
 
 from mdcluster.core.model.array import Member, MemberState
+from mdcluster.core.model.changes import ReleaseArray
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CommitVersion, DeviceId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.older import with_way_back
 from mdcluster.core.rules.copies.reads import distrusted
 from mdcluster.core.rules.copies.records import Content, Copies
+from mdcluster.core.rules.data_loss import loss_warning, risk_refusal
 from mdcluster.core.rules.geometry import mirror_sets, survives_without
+from mdcluster.core.rules.hints import with_syncs_allowed
 from mdcluster.core.rules.old_copies import min_current_version
 
 STAND_IN_WARNING = (
@@ -61,36 +64,61 @@ def failure_refusal(copies: Copies, device: DeviceId) -> Refusal | None:
     )
 
 
-def erasure_warning(copies: Copies, path: str, present: Container[DeviceId]) -> str | None:
-    """Warn if the `present` disks lack some data. A refusal would break scripts that erase all."""
+def erasure_refusal(copies: Copies, path: str, present: Container[DeviceId]) -> Refusal | None:
+    """Refuse to erase a disk with the array's data, if the other `present` disks lack some."""
     state = copies.state
     if survives_without(state, *(one.device for one in copies if one.device not in present)):
         return None
-    return (
+    cause = (
         f"{path} may be the best surviving copy of {state.name}, whose current members are not "
-        "all found here; its data stays on the disk until that is reused"
+        "all found here"
     )
+    return risk_refusal(state.name, cause, "restore access to them, or use a node that sees them")
+
+
+def release_refusal(copies: Copies) -> Refusal | None:
+    """Refuse to hand known damage to plain md, which knows no trust, votes or unreadable list."""
+    state, causes, cures = copies.state, [], []
+    if damage := release_warning(copies):
+        causes.append(damage)
+        cures.append(_repair_hint(copies))
+    if lost := loss_warning(state, ReleaseArray(state.uuid)):
+        causes.append(lost)
+        cures.append("overwrite those sectors")
+    if not causes:
+        return None
+    cure = Hint(cures[0], *(Hint(", and ", one) for one in cures[1:]))
+    return risk_refusal(state.name, f"cannot release {state.name}: {', and '.join(causes)}", cure)
 
 
 def release_warning(copies: Copies) -> str | None:
-    """Warn that plain md knows neither trust nor votes. A refusal would break scripts."""
     if not (wrong := distrusted(copies)):
         return None
     roles = sorted(one.member.role for one in copies if one.device in wrong)
     return (
-        f"{copies.state.name} has unrepaired damage, which plain md may read and copy; assemble it "
-        f"without raid device {', '.join(map(str, roles))}, or adopt and repair it"
+        f"raid device {', '.join(map(str, roles))} has unrepaired damage, which plain md may read "
+        "and copy"
     )
 
 
-def split_warning(copies: Copies, member: Member, path: str) -> str | None:
-    """Warn that a backup from this member would have damage. A refusal would break scripts."""
+def member_to_split(copies: Copies) -> Member:
+    """Choose an undamaged member, and of those the last, since pinned reads use the first."""
+    wrong = distrusted(copies)
+    return max(copies.state.in_sync, key=lambda m: (m.device not in wrong, m.role))
+
+
+def split_refusal(copies: Copies, member: Member, path: str) -> Refusal | None:
+    """Refuse a snapshot from which a backup would have known damage."""
     if member.device not in distrusted(copies):
         return None
-    return (
-        f"{path} is outvoted or distrusted, so the snapshot may have damaged data; for a backup, "
-        f"rejoin it and repair {copies.state.name} first"
-    )
+    cause = f"{path} is outvoted or distrusted, so a snapshot of it would have damaged data"
+    return Refusal(Code.CONFLICT, cause, _repair_hint(copies))
+
+
+def _repair_hint(copies: Copies) -> Hint:
+    trust = [f"--trust={one.device}" for one in copies if one.is_trusted and one.is_usable]
+    repair = mdcadm("--action=repair", *trust[:1], copies.state.name)
+    return Hint("run ", with_syncs_allowed(copies.state, repair), " first")
 
 
 def stand_ins(copies: Copies, present: Container[DeviceId]) -> Collection[DeviceId]:

@@ -1,5 +1,6 @@
 """Trust and listed damage last until every member that can hold the damage is repaired."""
 
+from dataclasses import replace
 from uuid import uuid4
 
 import pytest
@@ -9,7 +10,7 @@ from mdcluster.core.model.array import Mismatch, SyncKind
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.copies.reads import sync_sources
 from mdcluster.core.rules.copies.records import Copies
-from mdcluster.core.rules.copies.survivors import split_warning
+from mdcluster.core.rules.copies.survivors import member_to_split, release_refusal, split_refusal
 from mdcluster.core.rules.sync import mismatches
 from mdcluster.status import unfinished
 from tests.support.md_builders import make_scrub
@@ -201,6 +202,19 @@ def test_a_member_that_stays_trusted_is_not_split_off(steps):
 
 
 @pytest.mark.parametrize("number", [0, 2])
-def test_the_split_of_an_outvoted_member_has_a_warning(number):
+def test_an_outvoted_member_is_not_split_off(number):
     state = after(CHECK, end(FIRST_OUTVOTED), count=3)
-    assert bool(split_warning(Copies(state), state.member(device(number)), "d")) == (number == 0)
+    assert bool(split_refusal(Copies(state), state.member(device(number)), "d")) == (number == 0)
+
+
+def test_a_split_chooses_an_undamaged_member():
+    state = after(CHECK, end(FIRST_OUTVOTED), count=3)
+    members = tuple(replace(one, role=2 - one.role) for one in state.members)
+    assert member_to_split(Copies(replace(state, members=members))).device == device(1)
+
+
+def test_an_array_with_an_outvoted_member_is_repaired_before_its_release():
+    assert release_refusal(Copies(after(count=3))) is None
+    refusal = release_refusal(Copies(after(CHECK, end(FIRST_OUTVOTED), count=3)))
+    assert refusal.code == "needs_acceptance"
+    assert [cure.commands[0][1] for cure in refusal.cures] == ["--action=repair"]
