@@ -7,6 +7,7 @@ from mdcluster.core.events import NodeSpec
 from mdcluster.core.model.array import LeaveRecord, SyncLimits
 from mdcluster.core.model.cluster import Entry, HardState
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation
 from mdcluster.core.timing import Timing
 
@@ -42,6 +43,7 @@ class NodeConfig:
     node_specs: tuple[NodeSpec, ...] = ()
     clusterips_digest: str = ""
     spectator: bool = False
+    hazards: Hazards = ()  # of this host
     limits: SyncLimits = field(default_factory=SyncLimits)
     revoked: frozenset[str] = frozenset()  # the names of the nodes whose keys are revoked
     # For each member that shares disks with another array, the names of those disks.

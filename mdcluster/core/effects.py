@@ -21,6 +21,7 @@ from mdcluster.core.model.cluster import (
     Entry,
     HardState,
 )
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
     ArrayId,
@@ -377,6 +378,7 @@ class Fence:
     deferred: bool = False  # only members that were unreachable remain to be fenced
     restart_ms: int = 0  # the duration of an announced daemon restart, or 0
     spared_ms: int = 0  # how much sooner than `watchdog_fence_ms` its watchdog has fenced it
+    hazards: Hazards = ()  # of the node's host, as far as it has reported them
 
 
 @dataclass(frozen=True, slots=True)

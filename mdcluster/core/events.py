@@ -12,6 +12,7 @@ from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.cluster import Witness
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.foreign_writes import ForeignWrite, ForeignWriteKind
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.model.reasons import Refusal
@@ -91,6 +92,11 @@ class SelfChecked:
 @dataclass(frozen=True, slots=True)
 class TimingChanged:
     timing: Timing
+
+
+@dataclass(frozen=True, slots=True)
+class HazardsChanged:
+    hazards: Hazards  # of this host
 
 
 @dataclass(frozen=True, slots=True)
@@ -469,6 +475,7 @@ Event = (
     | LeaveRecordsRead
     | SlotRead
     | TimingChanged
+    | HazardsChanged
     | ChangeRequested
     | DryRunRequested
     | FenceAcked

@@ -12,6 +12,7 @@ from mdcluster.core.model.changes import Change, DeviceClaim, DryRunPlan
 from mdcluster.core.model.cluster import Entry, Witness
 from mdcluster.core.model.cures import WireCures
 from mdcluster.core.model.features import added
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import (
     U32,
     ZERO_VERSION,
@@ -345,6 +346,7 @@ class NodeProfile:
     term: U32
     version: Text
     timing: TimingValues
+    hazards: Hazards = added((), since=10, optional=True)
 
 
 # --- failover ----------------------------------------------------------------------------

@@ -36,6 +36,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Change, FailureKind, NoteBadSectors, StartArray, StopArray
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
 from mdcluster.core.model.features import required_level
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ZERO_VERSION,
@@ -49,6 +50,7 @@ from mdcluster.core.model.ranges import merged_to_count
 from mdcluster.core.quorum import election
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules.cluster.hazards import hazards_of
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX
 from mdcluster.core.ties import witness
 from mdcluster.core.ties.tie_break import TieBreak
@@ -217,6 +219,7 @@ class Node:
             events.LimitsChanged: self.on_limits_changed,
             events.SitesFound: lambda e: self.reconfigure(member_sites=dict(e.sites)),
             events.SharedDisksFound: self.on_shared_disks_found,
+            events.HazardsChanged: self.on_hazards_changed,
             events.TimingChanged: self.upgrade.on_timing_changed,
             events.ChangeRequested: self.on_change_requested,
             events.DryRunRequested: self.on_dry_run,
@@ -673,6 +676,14 @@ class Node:
             self.term.rounds.on_peer_down(ev.node)
 
     # --- configuration, clients and shutdown --------------------------------------------
+
+    def on_hazards_changed(self, ev: events.HazardsChanged) -> None:
+        self.reconfigure(hazards=ev.hazards)
+        self.upgrade.send_profile()
+
+    def hazards_of(self, peer: NodeId) -> Hazards:
+        """Return the hazards that this node would heed if it had to fence `peer`."""
+        return hazards_of(self.stable_state.cluster, self.connections.hazards, peer)
 
     def on_limits_changed(self, ev: events.LimitsChanged) -> None:
         self.reconfigure(limits=ev.limits)

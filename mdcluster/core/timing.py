@@ -4,8 +4,8 @@ Every inequality that the protocol relies on is a row of `RULES`, with its reaso
 start with timings that break a rule. All spans are whole milliseconds.
 
 The only assumption about clocks (a node's `boottime_ms`, a watchdog, a device's timer) is that
-each runs within `drift_ppm` of the true rate. They share no origin, and messages may be delayed
-without limit. Therefore:
+each runs within `drift_ppm` of the true rate, apart from a watchdog's `longest_period_ms`. They
+share no origin, and messages may be delayed without limit. Therefore:
 
 * A node that must *stop* in time counts `shorten_for_drift(span)`: at most `span` of true time.
 * A node that must *wait* counts `lengthen_for_drift(span)`: at least `span` of true time.
@@ -27,11 +27,19 @@ ELECTION_SPREAD_MIN_MS = 100
 WATCHDOG_TIMEOUTS_TO_RESET = 3
 """Up to this many watchdog timeouts pass between a node's last permitted feed and its reset."""
 
+SLEW_MAX_PERCENT = 10
+"""How much a time daemon can slow the kernel's clock (adjtimex(2)). chronyd uses up to 8.3 %."""
+
 WATCHDOG_FEED_MAX_MS = 500
 """Feeding at least this often leaves a paused daemon nearly the whole watchdog timeout."""
 
 WATCHDOG_RESOLUTION_MS = 1000
 """Linux sets a watchdog in whole seconds (WDIOC_SETTIMEOUT, Documentation/watchdog)."""
+
+
+def longest_period_ms(timeout_ms: int) -> int:
+    """Return how long a watchdog's period can last. softdog counts on the kernel's slewed clock."""
+    return -(-timeout_ms * 100 // (100 - SLEW_MAX_PERCENT))
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,15 +135,16 @@ class Timing:
         """
         if self.watchdog_ms == 0:
             return None
-        silent_ms = self.io_lease_ms + self.grace_ms + WATCHDOG_TIMEOUTS_TO_RESET * self.watchdog_ms
-        return self.on_any_clock(silent_ms + self.device_timeout_ms)
+        return self.on_any_clock(self._silence_before_reset_ms() + self.device_timeout_ms)
 
     @property
     def watchdog_reset_ms(self) -> int:
         """How long until the watchdog has reset a silent host. Its last writes may land later."""
-        return self.on_any_clock(
-            self.io_lease_ms + self.grace_ms + WATCHDOG_TIMEOUTS_TO_RESET * self.watchdog_ms
-        )
+        return self.on_any_clock(self._silence_before_reset_ms())
+
+    def _silence_before_reset_ms(self) -> int:
+        periods_ms = WATCHDOG_TIMEOUTS_TO_RESET * longest_period_ms(self.watchdog_ms)
+        return self.io_lease_ms + self.grace_ms + periods_ms
 
     @property
     def watchdog_feed_ms(self) -> int:
@@ -448,16 +457,20 @@ def _watchdog_fence_text(timing: Timing, spared_ms: int) -> str:
             "watchdog_fence_ms: none, there is no watchdog; a silent node needs another fencing "
             "method."
         )
-    rest = "device_timeout_ms, plus drift of both clocks, since the node's last request."
+    period_ms = longest_period_ms(timing.watchdog_ms)
+    rest = (
+        "device_timeout_ms, plus drift of both clocks, since the node's last request. "
+        f"{period_ms} is watchdog_ms on a clock that a time daemon slows."
+    )
     if not spared_ms:
         return (
             f"watchdog_fence_ms = {fence_ms}: io_lease_ms + grace_ms + "
-            f"{WATCHDOG_TIMEOUTS_TO_RESET} x watchdog_ms "
+            f"{WATCHDOG_TIMEOUTS_TO_RESET} x {period_ms} "
             f"(a late keepalive, the kernel's keepalive at process exit, the reset) + {rest}"
         )
     return (
         f"watchdog_fence_ms = {fence_ms - spared_ms}: io_lease_ms + grace_ms + "
-        f"{timing.watchdog_ms - spared_ms} (the last keepalive) + 2 x watchdog_ms (the kernel's "
+        f"{period_ms - spared_ms} (the last keepalive) + 2 x {period_ms} (the kernel's "
         f"keepalive at process exit, the reset) + {rest} For a lost writer, the election takes the "
         f"place of io_lease_ms. Until the cluster has feature level 8, the time is {fence_ms}."
     )

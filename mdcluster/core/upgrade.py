@@ -104,6 +104,7 @@ class Upgrade:
 
     def on_profile(self, sender: Incarnation, msg: NodeProfile) -> None:
         self.profiles[sender.node] = msg
+        self._connections.hazards[sender.node] = msg.hazards
 
     def on_timing_changed(self, ev: TimingChanged) -> None:
         if not self.overrides_committed_timing:
@@ -112,7 +113,9 @@ class Upgrade:
             self.send_profile()
 
     def _own_profile(self) -> NodeProfile:
-        return NodeProfile(0, self._program_version, self.configured_timing)
+        return NodeProfile(
+            0, self._program_version, self.configured_timing, self._env.config.hazards
+        )
 
     def send_profile(self) -> None:
         for peer in sorted(self._connections.up):

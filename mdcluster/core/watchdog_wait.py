@@ -16,7 +16,7 @@ A lease from its time as a follower counts from before its first message as the 
 """
 
 from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.timing import Timing
+from mdcluster.core.timing import Timing, longest_period_ms
 
 FEED_SLACK_MS = 500
 """How long after the feeding deadline a feed that began in time may still be completed."""
@@ -29,5 +29,5 @@ def spared_ms(timing: Timing, level: int, *, restart_ms: int = 0, expired_ms: in
     when the term began, if its lease had ended by then."""
     if not Feature.TIMED_WATCHDOG_FEEDS.exists_at(level) or not timing.watchdog_ms:
         return 0
-    period_ms = max(timing.watchdog_ms, restart_ms)
+    period_ms = longest_period_ms(max(timing.watchdog_ms, restart_ms))
     return period_ms - FEED_SLACK_MS + min(expired_ms, timing.io_lease_usable_ms)

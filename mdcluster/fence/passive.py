@@ -2,7 +2,8 @@
 
 * Watchdog: a node feeds its watchdog only while it has an I/O lease, so a node that gets no lease
   is reset within a known time (`Timing.watchdog_fence_ms` and `core/watchdog_wait.py` say why).
-  This requires a watchdog on every node, which the settings enforce.
+  This requires a watchdog on every node, which the settings enforce, and a host without a hazard
+  that could stop or feed it.
 * Reboot: a host that presents a new boot ID has ended its previous boot. This requires the kernel
   driver, whose incarnations are boots, and that no two hosts have copies of one state directory.
 
@@ -12,7 +13,8 @@ Both methods use the clock of `Fence.last_request_ms`, which is this node's `boo
 from collections.abc import Callable
 
 from mdcluster.core.effects import NEVER, Fence
-from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing
+from mdcluster.core.rules.cluster.hazards import watchdog_defect
+from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing, longest_period_ms
 from mdcluster.fence.provider import Confirmed, NotConfirmed
 from mdcluster.scheduling.clock import boottime_ms
 
@@ -50,11 +52,12 @@ def confirm_by_watchdog(timing: Timing, request: Fence, now_ms: int) -> Confirme
     fence_ms = timing.watchdog_fence_ms
     if fence_ms is None:
         return NotConfirmed("watchdog_ms is 0: there are no watchdogs")
+    if why := watchdog_defect(request.hazards):
+        return NotConfirmed(f"it does not count for {request.name}: {why}")
     silent_ms, reset_ms = now_ms - request.last_request_ms, timing.watchdog_reset_ms
     if request.restart_ms > timing.watchdog_ms:
-        more_ms = timing.on_any_clock(
-            WATCHDOG_TIMEOUTS_TO_RESET * (request.restart_ms - timing.watchdog_ms)
-        )
+        longer_ms = longest_period_ms(request.restart_ms) - longest_period_ms(timing.watchdog_ms)
+        more_ms = timing.on_any_clock(WATCHDOG_TIMEOUTS_TO_RESET * longer_ms)
         fence_ms, reset_ms = fence_ms + more_ms, reset_ms + more_ms
     fence_ms, reset_ms = fence_ms - request.spared_ms, reset_ms - request.spared_ms
     if silent_ms < fence_ms:

@@ -7,6 +7,7 @@ from mdcluster.core.model.array import ArrayState, Member
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.labels import sync_label
+from mdcluster.core.rules.cluster.hazards import hazards_of
 from mdcluster.core.rules.cluster.votes import majority
 from mdcluster.core.rules.sync.bad_sectors import format_ranges, range_in_repair
 from mdcluster.core.rules.sync.crash_repair import is_repairing
@@ -62,6 +63,10 @@ def _configuration_differences(before: ClusterState, after: ClusterState) -> Ite
     for node in sorted({*before.drained} ^ {*after.drained}):
         yield f"{node} is {'drained' if node in after.drained else 'no longer drained'}"
     yield from remembered.fence_differences(before, after)
+    for voter in after.voters:
+        found = [hazards_of(one, {}, voter.node) for one in (before, after) if voter.node]
+        if len(set(found)) > 1:
+            yield f"hazards for the fencing of {voter.name}: {', '.join(found[1]) or 'none'}"
     old = dict(before.timing)
     changed = [f"{k} {old[k]} -> {v}" for k, v in after.timing if old.get(k, v) != v]
     if changed:

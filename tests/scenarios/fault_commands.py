@@ -7,6 +7,7 @@ from mdcluster.core.events import (
     BadSectors,
     FenceAcked,
     Fenced,
+    HazardsChanged,
     LimitsChanged,
     MemberFailed,
     MembersOverwritten,
@@ -21,6 +22,7 @@ from mdcluster.core.joint_timing import committed_values
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.foreign_writes import ForeignWriteKind
+from mdcluster.core.model.hazards import Hazard
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.timing import Timing
 from mdcluster.core.writer.reservations import preemption_targets
@@ -299,6 +301,13 @@ class FaultCommands:
     def do_watchdogs(self, ms: str) -> None:
         """`watchdogs 2000` gives all hosts a 2000 ms watchdog. Use it before any daemon starts."""
         self.world.timing = replace(self.world.timing, watchdog_ms=int(ms))
+
+    def do_hazards(self, name: str, *hazards: str) -> None:
+        """`hazards c virtual` sets what c finds out about its host, from now on."""
+        host = self.hosts[name]
+        host.hazards = tuple(sorted(map(Hazard, hazards)))
+        if host.core is not None:
+            host.event(HazardsChanged(host.hazards))
 
     def do_default_timings(self) -> None:
         """`default-timings` selects the shipped timings. It must be the script's first command."""

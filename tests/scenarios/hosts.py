@@ -16,6 +16,7 @@ from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.fence_attempts import FenceAttempt, Result
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.quorum.stable_state import without_released
@@ -73,6 +74,7 @@ class Host(Md):
         self.feature_level_max = MAX_FEATURE_LEVEL
         self.arrays_outlive_daemon = False
         self.starts = 0
+        self.hazards: Hazards = ()
         self.agent = ServiceAgent(lambda: world.now_ms)
         self.wipe()
         self.reset_md()
@@ -127,6 +129,7 @@ class Host(Md):
             node_specs=self.node_specs,
             clusterips_digest=self.digest,
             spectator=any(x.name == self.name and x.spectator for x in self.node_specs),
+            hazards=self.hazards,
             cluster_name="scenario",
             version="1.0",
             feature_level_max=self.feature_level_max,

@@ -2,6 +2,8 @@
 
 from typing import TYPE_CHECKING
 
+from mdcluster.core.model.hazards import Hazard
+
 if TYPE_CHECKING:
     from tests.scenarios.hosts import Host
 
@@ -56,6 +58,8 @@ class Watchdog:
         return max(self._host.world.timing.watchdog_ms, self._extended_ms)
 
     def _fire(self, fed_ms: int) -> None:
+        if self._host.frozen and Hazard.VIRTUAL in self._host.hazards:
+            return  # The watchdog is paused with its machine.
         is_due = self._host.world.now_ms >= fed_ms + self._timeout_ms
         if self._fed_ms == fed_ms and is_due and not self._incarnation_has_ended():
             self._host.world.note(f"{self._host.node}: Reset")

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
+from mdcluster.core import timing as timing_rules
 from mdcluster.core.effects import CloseWriteGate, ResumeWrites, ShutdownComplete, ZeroSlot
 from mdcluster.core.events import Fenced, MemberStatesSampled, RangeSuspended, SyncReached
 from mdcluster.core.joint_timing import JointTiming
@@ -42,7 +43,7 @@ from mdcluster.core.rules.cluster.votes import is_quorum
 from mdcluster.core.rules.copies import reads, views
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.sync import crash_repair, mismatches, scrubs
-from mdcluster.core.timing import Timing
+from mdcluster.core.timing import Timing, longest_period_ms
 from mdcluster.core.writer import reconciler, term
 from mdcluster.core.writer.commit import evaluation, outages, replies
 from mdcluster.core.writer.commit.apply_progress import ApplyProgress
@@ -407,7 +408,7 @@ def _may_forget_at_once(self: ProposalEvaluator, change: ForgetArray) -> bool:
 
 def _fence_after(t: Timing, periods: int, grace_ms: int) -> int:
     """Compute `watchdog_fence_ms` with a given number of watchdog periods and grace time."""
-    silent_ms = t.io_lease_ms + grace_ms + periods * t.watchdog_ms
+    silent_ms = t.io_lease_ms + grace_ms + periods * longest_period_ms(t.watchdog_ms)
     return t.on_any_clock(silent_ms + t.device_timeout_ms)
 
 
@@ -451,6 +452,16 @@ PLANTED: dict[str, PlantedBug] = {
     "watchdog_counted_once": PlantedBug(  # The writer spares one of these two periods.
         ((Timing, "watchdog_fence_ms", property(lambda t: _fence_after(t, 2, t.grace_ms))),),
         scenes.config_factory(scenes.late_feed, **LONG_WATCHDOG, **KERNEL),
+        "(7)",
+    ),
+    "slewed_watchdog_ignored": PlantedBug(
+        ((timing_rules, "SLEW_MAX_PERCENT", 0),),
+        scenes.config_factory(
+            scenes.late_feed,
+            timing=replace(WATCHDOG_TIMING, watchdog_ms=15_000),
+            fault_phase_us=50_000_000,
+            **KERNEL,
+        ),
         "(7)",
     ),
     "late_feed_of_an_old_release_ignored": PlantedBug(

@@ -38,7 +38,8 @@ AUTOMATIC = (
     "CompleteResize TrustBitmap CompleteSplit AddVoter RemoveVoter SetWitness ForgetArray "
     "Reconfigure TransferWriter "
     "CancelRepair RaiseBlockSize DeferFence CompleteFence CompactRoles SetSites NoteBadSectors "
-    "ForgetWriter SetRestart AdvanceFailover RecordFence ResumeScrub MarkSyncStuck"
+    "ForgetWriter SetRestart AdvanceFailover RecordFence ResumeScrub MarkSyncStuck "
+    "RecordHazards"
 )
 """Changes that the cluster proposes by itself, or never commits."""
 

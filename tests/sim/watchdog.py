@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from tests.sim.hosts import Host
 
 STOPPED = -1
+SLEW_PPM = 111_111
+"""How much longer a period lasts if a time daemon slows the clock by a tenth."""
 
 
 class Watchdog:
@@ -42,7 +44,8 @@ class Watchdog:
     def fires_at_us(self) -> int:
         """The true time at which the watchdog resets the host, unless it is fed again."""
         period_us = max(self.world.timing.watchdog_ms, self._extended_ms) * 1000
-        return self._fed_us + period_us * (1_000_000 + self.rate_ppm) // 1_000_000
+        slew_ppm = SLEW_PPM if self.rate_ppm >= 0 else 0  # Each slow clock is slewed as well.
+        return self._fed_us + period_us * (1_000_000 + self.rate_ppm + slew_ppm) // 1_000_000
 
     # --- the daemon's side ----------------------------------------------------------------
 

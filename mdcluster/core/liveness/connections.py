@@ -6,6 +6,7 @@ from mdcluster.core.effects import NEVER
 from mdcluster.core.env import Env
 from mdcluster.core.events import Fenced, FencePending, FenceStarted
 from mdcluster.core.liveness.io_lease import IoLease
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
@@ -30,6 +31,7 @@ class Connections:
         self.daemon_exited: set[NodeId] = set()
         self.fence_actions: dict[Incarnation, str] = {}  # fencing under way; may outlast a term
         self.suspects: frozenset[NodeId] = frozenset()  # nodes that the writer finds silent
+        self.hazards: dict[NodeId, Hazards] = {}  # each peer's last report, even if it is gone
         self.has_carrier = True  # False while all of this host's cluster links are down
 
     def peer_up(self, incarnation: Incarnation, name: str, start: int) -> None:

@@ -44,11 +44,13 @@ from mdcluster.core.messages import (
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, may_vote
 from mdcluster.core.rules.cluster.fence_waits import eviction_wait_ms, silence_before_term_ms
+from mdcluster.core.rules.cluster.hazards import hazards_of
 from mdcluster.core.rules.cluster.votes import is_host_quorum
 
 FENCED_INCARNATIONS_MAX = 256
@@ -427,7 +429,14 @@ class FailureDetector:
             deferred,
             restart_ms,
             self._spared_ms(incarnation, restart_ms),
+            hazards_of(self._stable_state.cluster, self._connections.hazards, incarnation.node),
         )
+
+    def current_hazards(self) -> dict[NodeId, Hazards]:
+        """Return the hazards of this node and of the live ones. Other reports may be outdated."""
+        reports = self._connections.hazards.items()
+        live = {node: hazards for node, hazards in reports if node in self.up and self.alive(node)}
+        return live | {self._env.me.node: self._env.config.hazards}
 
     def _spared_ms(self, incarnation: Incarnation, restart_ms: int) -> int:
         """Return the needless part of the wait for a watchdog. `watchdog_wait.py` says why."""

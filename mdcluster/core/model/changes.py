@@ -11,6 +11,7 @@ from mdcluster.core.model import failover
 from mdcluster.core.model.array import ArrayState, Mismatch, SyncKind
 from mdcluster.core.model.cluster import ClusterState, Restart, Witness
 from mdcluster.core.model.features import added
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
     ArrayId,
@@ -624,6 +625,15 @@ class RecordFence:
 
 
 @dataclass(frozen=True, slots=True)
+class RecordHazards:
+    """Record what a voter has reported about its host. The writer proposes it."""
+
+    SINCE: ClassVar[int] = 10
+    node: NodeId
+    hazards: Hazards
+
+
+@dataclass(frozen=True, slots=True)
 class ClearFailures:
     """Forget the failed starts on a node, and the failed fences of it (--clear-failures)."""
 
@@ -688,6 +698,7 @@ ClusterChange = (
     | SetSyncBudget
     | FailoverChange
     | RecordFence
+    | RecordHazards
     | ClearFailures
 )
 Change = ArrayChange | ClusterChange

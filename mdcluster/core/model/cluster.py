@@ -12,6 +12,7 @@ from mdcluster.core.model import failover
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import FIRST_FEATURE_LEVEL, FLOOR_FEATURE_LEVEL, added
+from mdcluster.core.model.hazards import VoterHazards
 from mdcluster.core.model.ids import ArrayId, CommitVersion, Incarnation, NodeId, TimingValues
 
 
@@ -97,6 +98,7 @@ class ClusterState:
     failovers: tuple[failover.Failover, ...] = added((), since=7)
     drained: tuple[str, ...] = added((), since=7)  # the voters that take no failover
     failed_fences: tuple[FailedFence, ...] = added((), since=9)
+    hazards: tuple[VoterHazards, ...] = added((), since=10)  # of the voters that have any
 
     @property
     def is_below_floor(self) -> bool:

@@ -35,6 +35,10 @@ class Feature(Enum):
     # It cannot read the longer bid. Its own bid would always look fit.
     FITNESS_IN_TIES = 9, "A bid says what its node could not serve, and the fitter side wins."
 
+    # These rows are above the floor.
+
+    RECORDED_HAZARDS = 10, "The cluster entry says which voters can be paused or suspended."
+
     def __init__(self, level: int, purpose: str) -> None:
         self.level = level
         self.purpose = purpose

@@ -62,6 +62,7 @@ _CHANGE_LABELS: Final = {
     "SetDrained": "drain a node, or end that",
     "AdvanceFailover": "record the progress of a failover",
     "RecordFence": "record the result of a fencing method",
+    "RecordHazards": "record what limits the fencing of a node",
     "ClearFailures": "forget the failed starts and fences of a node",
 }
 

@@ -30,9 +30,12 @@ def split(vote: Vote) -> list[Vote]:
 
 
 def _entries_per_part(vote: Vote) -> int:
-    """A full part has no room for the failures that the cluster entry may remember."""
+    """A full part has no room for the failures and hazards that the cluster entry may hold."""
     clusters = (one.state for one in vote.entries if isinstance(one.state, ClusterState))
-    if any(x.failed_fences or any(one.failed_starts for one in x.failovers) for x in clusters):
+    if any(
+        x.failed_fences or x.hazards or any(one.failed_starts for one in x.failovers)
+        for x in clusters
+    ):
         return ENTRIES_PER_PART // 2
     return ENTRIES_PER_PART
 

@@ -120,6 +120,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.SetDrained: Policy.COMMIT_EVEN_IF_NOOP,
     changes.AdvanceFailover: Policy.SAFE_TO_REPEAT,
     changes.RecordFence: Policy.SAFE_TO_REPEAT,
+    changes.RecordHazards: Policy.SAFE_TO_REPEAT,
     changes.ClearFailures: Policy.COMMIT_EVEN_IF_NOOP,
 }
 

@@ -2,6 +2,7 @@
 
 * The voter set follows clusterips, one voter at a time, once a quorum has read the same file.
 * A voter whose key is revoked loses its vote at once if the witness could elect it.
+* The record of each voter's hazards follows its reports.
 """
 
 from dataclasses import replace
@@ -13,6 +14,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.quorum.revocation import next_vote_revocation
 from mdcluster.core.quorum.stable_state import StableState
+from mdcluster.core.rules.cluster import hazards
 from mdcluster.core.rules.cluster.capacity import voter_limit_refusal
 from mdcluster.core.rules.cluster.votes import is_quorum
 from mdcluster.core.writer.commit.commits import Commits
@@ -38,6 +40,7 @@ class VoterReconciler:
         change = (
             next_vote_revocation(cluster, self._env.config.revoked)
             or self._record_voter_uuid(cluster)
+            or hazards.next_record(cluster, self._detector.current_hazards())
             or self._follow_clusterips(cluster)
         )
         if change is None:

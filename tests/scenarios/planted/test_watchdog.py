@@ -5,6 +5,9 @@ import pytest
 from mdcluster.core import watchdog_wait
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.quorum.election import Election
+from mdcluster.core.rules.cluster import hazards
+from mdcluster.core.upgrade import Upgrade
+from mdcluster.fence import passive
 from tests.scenarios.planted.check import assert_caught
 
 
@@ -16,7 +19,15 @@ def nothing(*_):
     return None
 
 
+def _only_adds_hazards(cluster, current, next_record=hazards.next_record):
+    return next_record(cluster, {node: found for node, found in current.items() if found})
+
+
 BUGS = {
+    "paused_watchdog_counts": (passive, "watchdog_defect", nothing, "watchdog-paused-machine"),
+    "hazards_are_not_recorded": (hazards, "next_record", nothing, "watchdog-paused-machine"),
+    "only_the_record_counts": (Upgrade, "send_profile", nothing, "watchdog-hazard-level-9"),
+    "cured_hazard_stays": (hazards, "next_record", _only_adds_hazards, "watchdog-hazard-cured"),
     "old_daemons_request_counts": (
         FailureDetector,
         "_spared_ms",

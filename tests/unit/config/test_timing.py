@@ -49,7 +49,7 @@ def test_derived_spans() -> None:
     assert timing.watchdog_fence_ms is None
 
 
-@pytest.mark.parametrize(("level", "fence_ms"), [(7, 63_555), (8, 54_055)])
+@pytest.mark.parametrize(("level", "fence_ms"), [(7, 66_905), (8, 56_293)])
 def test_the_proof_gives_the_watchdogs_time_at_the_feature_level(level, fence_ms):
     timing = Timing(watchdog_ms=10_000)
     text = "\n".join(safety_proof_text(timing, spared_ms(timing, level)))
@@ -59,7 +59,7 @@ def test_the_proof_gives_the_watchdogs_time_at_the_feature_level(level, fence_ms
 def test_the_watchdog_counts_three_times() -> None:
     timing = short_timing(watchdog_ms=10_000)
     assert violations(timing) == []
-    sum_ms = 700 + 300 + 3 * 10_000 + 30_000
+    sum_ms = 700 + 300 + 3 * 11_112 + 30_000  # A period is 10 s on a clock that is 10 % slow.
     fence_ms = timing.watchdog_fence_ms
     assert fence_ms is not None
     assert sum_ms * 1.004 < fence_ms < sum_ms * 1.0041 + 2

@@ -67,7 +67,7 @@ def test_the_providers_are_described_in_order() -> None:
     text = "\n".join(describe_fencing(parse_settings(AGENT)))
     assert "agent: /usr/sbin/fence_x has switched it off and reports it as off" in text
     assert "for alpha, beta" in text
-    assert "watchdog: its watchdog has reset it: 54055 ms of silence (63555 ms below" in text
+    assert "watchdog: its watchdog has reset it: 56293 ms of silence (66905 ms below" in text
     assert text.index("process:") < text.index("agent:") < text.index("watchdog:")
     assert text.endswith("manual: an administrator runs mdcadm --fence-ack NODE.")
 

@@ -28,11 +28,11 @@ def warnings(tmp_path):
 @pytest.mark.parametrize("fencing", [AGENT, WATCHDOG])
 def test_the_recipe_passes_and_the_advised_token_is_enough(warnings, fencing):
     assert warnings(RECIPE, fencing) == ""
-    advice = warnings(RECIPE.replace("token: 16000", "# token: 16000"), fencing)
+    advice = warnings(RECIPE.replace("token: 17000", "# token: 17000"), fencing)
     assert "each side can fence the other" in advice
     token_ms = int(re.search(r"token: (\d+)", advice)[1])
-    assert warnings(RECIPE.replace("16000", str(token_ms)), fencing) == ""
-    assert warnings(RECIPE.replace("16000", str(token_ms - 1000)), fencing)
+    assert warnings(RECIPE.replace("17000", str(token_ms)), fencing) == ""
+    assert warnings(RECIPE.replace("17000", str(token_ms - 1000)), fencing)
 
 
 @pytest.mark.parametrize("breaker", ["two_node: 1", "auto_tie_breaker:1", "device {\r\n}"])
@@ -44,13 +44,13 @@ def test_reservations_cannot_break_a_tie_first(warnings, breaker):
 
 
 def test_a_short_consensus_counts(warnings):
-    assert "after 17 s" in warnings(RECIPE.replace("version: 2", "consensus: 1000"))
+    assert "after 18 s" in warnings(RECIPE.replace("version: 2", "consensus: 1000"))
 
 
 def test_an_odd_number_has_no_tie(warnings):
-    assert warnings(THREE.replace("token: 16000", ""), "", voters=3) == ""
+    assert warnings(THREE.replace("token: 17000", ""), "", voters=3) == ""
     assert "has 3 nodes and clusterips has 2 voters" in warnings(THREE)
-    assert "token of 1150 ms" in warnings(THREE.replace("16000", "500"), voters=3)
+    assert "token of 1150 ms" in warnings(THREE.replace("17000", "500"), voters=3)
 
 
 @pytest.mark.parametrize(

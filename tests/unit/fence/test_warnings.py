@@ -55,7 +55,7 @@ def o2cb(threshold):
 
 @pytest.mark.parametrize(
     ("settings", "seconds"),
-    [("[fence]\nreservations = '/x'", 57), (WATCHDOG, 62), (WATCHDOG + AGENT, 62), (AGENT, 91)],
+    [("[fence]\nreservations = '/x'", 57), (WATCHDOG, 64), (WATCHDOG + AGENT, 64), (AGENT, 91)],
 )
 def test_the_stalls_in_the_manual(settings, seconds):
     assert (
@@ -65,11 +65,11 @@ def test_the_stalls_in_the_manual(settings, seconds):
 
 
 def test_the_advice_ends_the_warning(warnings):
-    assert "O2CB_HEARTBEAT_THRESHOLD=33" in warnings(WATCHDOG)
+    assert "O2CB_HEARTBEAT_THRESHOLD=35" in warnings(WATCHDOG)
     assert "io_timeout to 11" in warnings(WATCHDOG)
-    assert warnings(WATCHDOG + "stall_limit_ms = 62000") == ""
-    assert "O2CB_HEARTBEAT_THRESHOLD=33" in warnings(WATCHDOG, o2cb(32))
-    assert warnings(WATCHDOG, o2cb(33)) == ""
+    assert warnings(WATCHDOG + "stall_limit_ms = 65000") == ""
+    assert "O2CB_HEARTBEAT_THRESHOLD=35" in warnings(WATCHDOG, o2cb(34))
+    assert warnings(WATCHDOG, o2cb(35)) == ""
     assert "io_timeout to 11" in warnings(WATCHDOG, {"etc/sanlock/sanlock.conf": "io_timeout = 10"})
     assert warnings(WATCHDOG, {"etc/sanlock/sanlock.conf": "io_timeout = 11"}) == ""
 

@@ -28,6 +28,7 @@ from mdcluster.core.model.changes import (
     ForgetWriter,
     Reconfigure,
     RecordFence,
+    RecordHazards,
     RemoveMember,
     RemoveRunningNode,
     SetFailover,
@@ -55,6 +56,7 @@ from mdcluster.core.quorum.stable_state import (
 from mdcluster.core.rules.adoption import EVENT_COUNT_MAX
 from mdcluster.core.rules.arrays import apply_change, is_resyncing_dead_nodes
 from mdcluster.core.rules.cluster import capacity
+from mdcluster.core.rules.cluster.hazards import with_record
 from mdcluster.core.rules.cluster.voters import (
     change_voters,
     forget_array,
@@ -229,6 +231,8 @@ class ProposalEvaluator:
             )
         if isinstance(change, SetRestart):
             return with_restart(cluster, change)
+        if isinstance(change, RecordHazards):
+            return with_record(cluster, change)
         if isinstance(change, _Setting):
             return self._with_setting(cluster, change)
         if isinstance(change, AdoptArray):
