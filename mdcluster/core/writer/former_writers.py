@@ -89,8 +89,8 @@ class FormerWriters:
             return True
         if (succeeded_ms := self._detector.successor_seen_ms(incarnation)) != NEVER:
             # The node has restarted. Wait for its earlier writes, which may still be in the SAN.
-            landed_ms = (
-                self._env.timing.write_settle_ms if self._env.config.arrays_outlive_daemon else 0
-            )
+            config = self._env.config  # The former writer may have another driver than this node.
+            has_rebooted = config.arrays_outlive_daemon or config.may_lose_bits(incarnation)
+            landed_ms = self._env.timing.write_settle_ms if has_rebooted else 0
             return self._env.now_ms >= succeeded_ms + landed_ms
         return self._stable_state.cluster.voter(incarnation.node) is None

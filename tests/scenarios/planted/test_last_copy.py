@@ -54,6 +54,12 @@ BUGS = {
         lambda self, incarnation, writing: _ON_HEARTBEAT(self, incarnation, writing=False),
         "former-writer-stalls",
     ),
+    "a restarted former writer is done at once": (
+        FormerWriters,
+        "_is_done_writing",
+        lambda self, incarnation: self._detector.is_replaced(incarnation),
+        "former-writer-other-driver",
+    ),
     "a transfer clears nothing": (
         term,
         "with_writer",
