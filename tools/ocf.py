@@ -14,7 +14,7 @@ from pathlib import Path
 from mdcluster.control.client import Client, RefusedError, socket_path
 from mdcluster.control.errors import ControlError, NoDaemonError
 from mdcluster.control.protocol import Reply
-from mdcluster.control.verbs import ActivateArgs, AssembleArgs, Scope, StopArgs, Verb
+from mdcluster.control.verbs import AssembleArgs, Scope, StopArgs, Verb
 from mdcluster.core.model.reasons import Code
 from mdcluster.host.devnames import kernel_names
 from mdcluster.tools import queries
@@ -110,18 +110,20 @@ class ResourceAgent:
         return True
 
     def migrate_to(self) -> int:
-        """Check that the array runs here, on the migration's source. Pacemaker stops it later."""
+        """Check that the array runs here, and may also run on the migration's target.
+
+        Pacemaker's migration of a guest can leave it running on both hosts, so an exclusive array
+        refuses it. Pacemaker then stops the array, and starts it on the target.
+        """
         if self.monitor() != SUCCESS:
             return _fail(ERR_GENERIC, f"{self._name} does not run on this node")
+        if queries.detail(self._client, self._name).exclusive:
+            cure = "remove allow-migrate from this resource"
+            return _fail(ERR_GENERIC, f"{self._name} is exclusive, and cannot move live; {cure}")
         return SUCCESS
 
     def migrate_from(self) -> int:
-        """Start the array on the migration's target, even if the source has exclusive use of it."""
-        array = queries.detail(self._client, self._name)
-        if array.failover or not array.exclusive:
-            return self.start()
-        self._client.call(Verb.ACTIVATE, ActivateArgs(new_proposal_id(), self._name, migrate=True))
-        return self._verify_started()
+        return self.start()
 
     def _needs_stop_request(self) -> bool:
         arrays = queries.arrays(self._client)

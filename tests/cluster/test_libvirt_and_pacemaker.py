@@ -1,14 +1,17 @@
 """The libvirt hook and the resource agent, called as libvirt and Pacemaker call them."""
 
 import ast
+import io
 import os
 import runpy
+import shutil
 import subprocess
 import sys
 import uuid
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -97,17 +100,15 @@ def test_starts_migrations_and_stops(cluster, hook, agent):
     assert agent("c", "stop") == (0, "")
     assert libvirt("a", "prepare") == (0, "a")
     assert libvirt("b", "prepare") == (1, "a")
-    assert libvirt("b", "migrate") == (0, "a")
-    assert libvirt("b", "prepare") == (0, "ab")
-    assert libvirt("a", "release") == (0, "b")
+    assert libvirt("a", "release") == (0, "")
+    assert libvirt("b", "prepare") == (0, "b")
     assert agent("c", "start") == (1, "b")
     assert agent("c", "stop") == (0, "b")
     assert libvirt("b", "release") == (0, "")
     assert agent("c", "start") == (0, "c")
-    assert agent("a", "migrate_to") == (1, "c")
-    assert agent("c", "migrate_to") == (0, "c")
-    assert agent("a", "migrate_from") == (0, "ac")
-    assert agent("c", "stop") == (0, "a")
+    assert agent("c", "migrate_to") == agent("a", "migrate_from") == (1, "c")
+    assert agent("c", "stop") == (0, "")
+    assert agent("a", "start") == (0, "a")
 
     assert_succeeded(mdcadm(cluster, "a", "--failover", "r"))
     assert agent("a", "start") == agent("b", "migrate_from") == (ocf.ERR_CONFIGURED, "a")
@@ -145,8 +146,8 @@ def test_autostart_waits_for_the_daemon_and_a_quorum(cluster, hook):
     assert cluster.detail("r", cluster["a"]).running == ("a",)
 
 
-def test_a_second_owner_that_stays_is_a_problem(cluster, agent):
-    assert agent("a", "migrate_from") == (0, "ac")
+def test_a_second_owner_that_stays_is_a_problem(cluster):
+    assert_succeeded(mdcadm(cluster, "a", "--activate", "--migrate", "r"))
     waits = []
 
     def is_the_only_wait():
@@ -162,7 +163,7 @@ def test_a_second_owner_that_stays_is_a_problem(cluster, agent):
 
 @pytest.mark.extended
 def test_a_stop_does_not_wait_for_a_frozen_node(cluster, agent):
-    assert agent("a", "migrate_from") == (0, "ac")
+    assert_succeeded(mdcadm(cluster, "a", "--activate", "--migrate", "r"))
     cluster.until(lambda: cluster["b"].status().writer, "a writer")
     assert_succeeded(mdcadm(cluster, "b", "--transfer", "b"))
     cluster["a"].freeze()
@@ -209,7 +210,12 @@ def test_the_hook_is_python_3_6():
 
 @pytest.mark.parametrize(
     ("operation", "path", "installed"),
-    [("prepare", "/dev/sda", True), ("release", "/dev/md/x", True), ("prepare", "/dev/md0", False)],
+    [
+        *((operation, "/dev/sda", True) for operation in ("prepare", "migrate")),
+        *((operation, "/dev/md/x", True) for operation in ("migrate", "release")),
+        ("prepare", "/dev/md/x' startupPolicy='optional", True),
+        ("prepare", "/dev/md0", False),
+    ],
 )
 def test_the_hook_passes_other_disks_without_a_daemon(tmp_path, operation, path, installed):
     env = {"MDCLUSTER_SOCKET": str(tmp_path / "none"), "MDCLUSTER_HOOK_DIR": str(tmp_path)}
@@ -230,8 +236,14 @@ def test_the_hook_knows_kernel_names_and_partitions():
     assert {path: array_of(path, names) for path in expected} == expected
 
 
-def test_the_hook_leaves_a_hosts_own_array_of_the_same_name_alone(monkeypatch):
-    array_of = runpy.run_path(HOOK)["array_of"]
-    assert array_of("/dev/md499", {"499"}) == "499"
+@pytest.mark.parametrize("operation", ["migrate", "prepare", "release"])
+def test_the_hook_asks_nothing_about_a_hosts_own_array(monkeypatch, operation):
+    """The cluster may have an array of the same name, and its daemon may hang."""
+    main = runpy.run_path(HOOK)["main"]
+    xml = b"<domain><devices><disk><source dev='/dev/md499'/></disk></devices></domain>"
+    monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=io.BytesIO(xml)))
     monkeypatch.setattr(os.path, "exists", lambda path: path == "/dev/md499")
-    assert array_of("/dev/md499", {"499"}) is None
+    monkeypatch.setattr(shutil, "which", lambda name: name)
+    monkeypatch.setattr(subprocess, "check_output", mdcadm := Mock())
+    main("vm", operation)
+    mdcadm.assert_not_called()

@@ -85,7 +85,8 @@ class MockLibvirt:
         """libvirtd can be `stopped` or `hung`. A guest can be `GUEST.unstartable`, `GUEST.deaf` to
         its power button, or have a `GUEST.io-error`. With `GUEST.writes-at-shutdown`, it changes
         its UEFI variables and TPM state as it shuts down. Its migration can be `GUEST.held-STEP`,
-        or `GUEST.loses-reply`. The host can have `no-ssh`."""
+        or `GUEST.loses-reply`. The host can have `no-ssh`. With `mdcadm`, its hook reaches the
+        daemon, as it must for guests without a failover."""
         if is_on:
             self.write(f"mock/{name}")
         else:

@@ -97,14 +97,36 @@ def running_pid(name):
 
 
 def call_hook(name, operation, xml):
+    """Return the XML, as the hook has changed it."""
     if exists(hook := "etc/libvirt/hooks/qemu.d/mdcluster"):
         import subprocess  # noqa: PLC0415
 
-        env = {**os.environ, "MDCLUSTER_HOOK_RUN_DIR": json.loads(read("mock/host"))["run_dir"]}
+        run_dir = json.loads(read("mock/host"))["run_dir"]
+        env = {**os.environ, "MDCLUSTER_HOOK_RUN_DIR": run_dir}
+        if exists("mock/mdcadm"):
+            env["PATH"] = os.path.dirname(sys.executable)
+            env["MDCLUSTER_SOCKET"] = f"{run_dir}/control.sock"
+            env["MDCLUSTER_HOOK_DIR"] = f"{ROOT}/run/mdcluster-libvirt"
         command = [sys.executable, "-IS", f"{ROOT}/{hook}", name, operation, "begin", "-"]
         done = subprocess.run(command, input=xml, env=env, capture_output=True, text=True)  # noqa: PLW1510
         if done.returncode:
             raise Refusal(f"Hook script execution failed: {done.stderr}")
+        return done.stdout or xml
+    return xml
+
+
+def live_definition(name):
+    status = read(f"run/libvirt/qemu/{name}.xml")
+    return status.removeprefix("<domstatus>").removesuffix("</domstatus>")
+
+
+def release(name):
+    """libvirt ignores a failure of this step."""
+    if exists("mock/mdcadm"):
+        try:  # noqa: SIM105 - contextlib would slow every call
+            call_hook(name, "release", live_definition(name))
+        except Refusal:
+            pass
 
 
 # --- the verbs ---------------------------------------------------------------------------------
@@ -122,6 +144,11 @@ def define(options):
         xml = file.read()
     name = ElementTree.fromstring(xml).findtext("name")
     write(f"etc/libvirt/qemu/{name}.xml", f"<!--\nWARNING: AUTO-GENERATED FILE\n-->\n\n{xml}")
+
+
+def dumpxml(options):
+    name = options["domain"]
+    print(live_definition(name) if pid_of(ROOT, name) else definition(name))
 
 
 def start(options):
@@ -169,6 +196,7 @@ def destroy(options):
     os.kill(pid, signal.SIGKILL)
     while pid_of(ROOT, name):
         time.sleep(0.005)
+    release(name)
 
 
 def suspend(options):
@@ -204,6 +232,10 @@ def on_host(uri, work):
 def migrate(options):
     """As with libvirtd, the job outlasts its virsh."""
     running_pid(name := options["domain"])
+    live = live_definition(name)
+    if "xml" in options:
+        with open(options["xml"]) as file:
+            live = file.read()
     remove(f"mock/{name}.abort")
     write(f"mock/{name}.job", "copying")
     answer, answering = os.pipe()
@@ -217,7 +249,7 @@ def migrate(options):
     for _ in range(3):
         os.open(os.devnull, os.O_RDWR)
     try:
-        run_migration(name, options["desturi"], is_suspended="suspend" in options)
+        run_migration(name, options["desturi"], live, is_suspended="suspend" in options)
     except Refusal as refusal:
         error = str(refusal)
     else:
@@ -242,7 +274,7 @@ def state_files(xml):
     return [path for path in (domain.findtext("os/nvram"), tpm) if path]
 
 
-def run_migration(name, uri, *, is_suspended):
+def run_migration(name, uri, live, *, is_suspended):
     xml, pid = definition(name), running_pid(name)
     files = {path: read(path) for path in state_files(xml)}
     hold_at(name, "copying")
@@ -250,11 +282,11 @@ def run_migration(name, uri, *, is_suspended):
     def arrive():
         if pid_of(ROOT, name) or exists(f"mock/{name}.unstartable"):
             raise Refusal("internal error: QEMU has exited on the target")
-        for operation in ("migrate", "prepare"):
-            call_hook(name, operation, xml)
+        admitted = call_hook(name, "migrate", live)
+        call_hook(name, "prepare", admitted)
         for path, text in {f"etc/libvirt/qemu/{name}.xml": xml, **files}.items():
             write(path, text)
-        launch(name, xml, is_paused=True)
+        launch(name, admitted, is_paused=True)
 
     if running_pid(name) != pid:
         raise Refusal("operation failed: domain is no longer running")
@@ -280,6 +312,7 @@ def run_migration(name, uri, *, is_suspended):
     os.kill(pid, signal.SIGKILL)
     while pid_of(ROOT, name) == pid:
         time.sleep(0.005)
+    release(name)
     hold_at(name, "gone")
 
 
@@ -318,6 +351,7 @@ def compare_cpu(options):
 VERBS = {
     "domstats": domstats,
     "define": define,
+    "dumpxml": dumpxml,
     "start": start,
     "shutdown": shutdown,
     "destroy": destroy,

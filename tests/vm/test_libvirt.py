@@ -5,17 +5,14 @@ import struct
 import pytest
 
 from tests.vm.cluster.installed import installed_lab_args
-from tests.vm.cluster.recipes import code_blocks, run_recipe, shell
+from tests.vm.cluster.machines import install_libvirt
+from tests.vm.cluster.recipes import run_recipe, shell
 
 LAB = installed_lab_args(48)
 DOMAIN = """<domain type='qemu'>
 <name>vm1</name><memory unit='MiB'>16</memory><os><type machine='pc'>hvm</type></os>
 <devices><controller type='usb' model='none'/><memballoon model='none'/></devices>
 </domain>"""
-NO_SSH = """
-printf 'auth_tcp = "none"\\nhost_uuid_source = "machine-id"\\n' >>/etc/libvirt/libvirtd.conf
-systemctl stop 'libvirtd*'; systemctl enable --now libvirtd-tcp.socket libvirtd.socket
-"""
 MBR = struct.pack("<446x4xB3xII48xH3584x", 0x8E, 2048, 32768, 0xAA55)  # one 16 MiB LVM partition
 GUEST_INSTALLS_LVM = """
 partx -u /dev/md/vm1; udevadm settle
@@ -57,19 +54,15 @@ def check_the_udev_rule(hosts, host):
     shell(host, "mdcadm --deactivate /dev/md/vm1; virsh start vm1")
 
 
-def check_the_migration(source, target):
-    """The guest arrives paused, and the recipe resumes it only once the source's has ended."""
-    ((_, text),) = code_blocks("LIBVIRT.md", "Migrate")
-    migrate, resume = (line.split("# ", 1)[1] for line in text.splitlines())
-    assert not shell(source, resume, 1)  # It does not even ask the target.
-    shell(source, migrate)
-    assert "paused" in shell(target, "virsh domstate vm1")
-    shell(source, f"test ! -e /run/libvirt/qemu/vm1.pid; {resume}")
+def check_the_migration(lab, source):
+    plain = "virsh migrate --live --suspend vm1 qemu+ssh://node2/system"
+    assert "run mdcadm --migrate-guest vm1 node2" in shell(source, plain, 1)
+    run_recipe(lab, "LIBVIRT.md", "Migrate")
 
 
 def test_recipe(lab, hosts):
     node1, node2 = lab.guests
-    hosts.each(NO_SSH)
+    install_libvirt(lab)
     run_recipe(lab, "LIBVIRT.md", "Set up")
     node1.write_text("/root/vm1.xml", DOMAIN)
     shell(node1, "virsh define /root/vm1.xml")
@@ -79,14 +72,13 @@ def test_recipe(lab, hosts):
     check_the_udev_rule(hosts, node1)
     guest_io(node1, "write", 1)
 
-    check_the_migration(node1, node2)
+    check_the_migration(lab, node1)
     until_only_on(hosts, node2)
     guest_io(node2, "write", 2)
     assert "active on node2" in shell(node1, "virsh start vm1", 1)
 
-    # This migration fails after the target has prepared, because nothing listens on the port.
-    nowhere = "--migrateuri tcp://127.0.0.1:49152"
-    shell(node2, f"virsh migrate --live --suspend vm1 qemu+tcp://node1/system {nowhere}", 1)
+    # The ticket that the guest has arrived with is used up.
+    shell(node2, "virsh migrate --live --suspend vm1 qemu+ssh://node1/system", 1)
     until_only_on(hosts, node2)
 
     shell(node2, "systemctl restart libvirtd")

@@ -1,4 +1,4 @@
-"""Plain libvirt loses a migration's last reply, which is risk 11 of `docs/reference/RISKS.md`.
+"""Plain libvirt loses a migration's last reply, which is why mdcluster lets guests arrive paused.
 
 With `--suspend`, only one copy runs. Resuming the other is the control for `cluster/counter.py`.
 """

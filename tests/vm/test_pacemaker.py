@@ -29,7 +29,7 @@ def test_recipe(lab, hosts):
         run_recipe(lab, "PACEMAKER.md", heading)
     shell(node1, "mdcadm --exclusive /dev/md/vm; mdcadm --deactivate /dev/md/vm")
     create = "pcs resource create {} ocf:mdcluster:array array={}"
-    shell(node1, create.format("vm", "vm meta allow-migrate=true"))
+    shell(node1, create.format("vm", "vm"))
     shell(node1, create.format("typo", "/dev/md/data/ --force") + f"; {SETTLED}")
     shell(node1, f"cibadmin --delete --xml-text '<primitive id=\"typo\"/>'; {SETTLED}")
     assert not hosts.fenced()
@@ -37,9 +37,6 @@ def test_recipe(lab, hosts):
     target = hosts.other(owner_of(hosts, "vm"))
     move(target, "vm")
     assert owner_of(hosts, "vm") is target
-    shell(
-        target, "cibadmin --query --xpath '//lrm_rsc_op[@operation=\"migrate_from\"][@rc-code=0]'"
-    )
 
     source = owner_of(hosts, "data")
     owner = hosts.other(source)

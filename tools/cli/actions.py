@@ -75,6 +75,7 @@ ACTIONS: Final = {
     "doctor": CliAction("commands.doctor:run", CallStyle.CLIENT),
     "report": CliAction("commands.support_bundle:run", CallStyle.CLIENT),
     "test-fencing": CliAction("commands.fence_test:run", CallStyle.CLIENT),
+    "migrate-guest": CliAction("commands.migrate_guest:run", CallStyle.CLIENT),
     "test-storage": CliAction("storage_test.command:run", CallStyle.CLIENT),
     "scheduled-check": CliAction("commands.scheduled_check:run", CallStyle.CLIENT),
 

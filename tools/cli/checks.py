@@ -123,6 +123,8 @@ def _check_misc(command: Command) -> None:
         raise UsageError("--report needs the name of a new file, such as report.tar.gz")
     if action == "setup" and not device:
         raise UsageError("--setup needs the hosts, as in --setup alpha beta gamma")
+    if action == "migrate-guest" and len(command.named_devices) != 2:
+        raise UsageError("give one guest and one node: --migrate-guest GUEST NODE")
     _check_sync_options(command, action)
     _check_what_if(command, action)
     failover.check(command, action)
@@ -184,7 +186,7 @@ def _check_misc_options(command: Command, action: str) -> None:
     for name, actions in (
         ("test", ("detail", "cluster")),
         *((name, ("scheduled-check",)) for name in ("older-than", "duration")),
-        ("config", ("check-timing", "test-fencing", "serve", "examine", "detail")),
+        ("config", ("check-timing", "test-fencing", "serve", "migrate-guest", "examine", "detail")),
         ("metadata", _DEVICE_ACTIONS),
         ("name", ("adopt", "import-clone", "split", "update-subarray", "setup")),
         ("witness", ("setup",)),

@@ -75,6 +75,7 @@ _UNCOMBINABLE_ACTIONS: Final = (
     "test-storage",
     "failover",
     "failover-move",
+    "migrate-guest",
 )
 _DROPPABLE_ACTIONS: Final = {"detail", "query", "wait", "wait-clean"}
 """Actions that are dropped if no device follows them. mdadm drops any such action, and Pacemaker's

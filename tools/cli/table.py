@@ -148,6 +148,8 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
     _own_modifier("migrate", "with --activate: as a second node, for a live migration",
         default_mode=CliMode.MISC,
         note="both nodes can write until one runs --deactivate: never use it for a mount"),
+    _own_action("migrate-guest", "migrate a libvirt guest that has no failover to a node",
+        note="run it on the guest's host; libvirt's hook refuses any other way"),
     _own_modifier("run-after-wait",
         "with --activate or --assemble: as --run, but first wait for missing members",
         modes=(*_ASSEMBLE, *_MISC), default_mode=CliMode.MISC,
@@ -529,7 +531,7 @@ OPTIONS_BY_RELEASE: Final = (
     "pull-cables reboot test-storage undrain unit with-array",
     "retry-on-error short-timings what-if",
     "clear-failures cold drop-mount guest",
-    "accept-risk",
+    "accept-risk migrate-guest",
 )
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 

@@ -165,6 +165,10 @@ VERB_HELP: Final = {
         "--activate /dev/md/data", "--activate --timeout=300 --run-after-wait /dev/md/data",
         options="timeout run-after-wait migrate", codes="1 also at the timeout."),
     "deactivate": _change("--deactivate ARRAY...", "--deactivate /dev/md/data"),
+    "migrate-guest": _change("--migrate-guest GUEST NODE", "--migrate-guest vm1 beta",
+        text="The guest goes through ssh, as root. It is resumed on NODE only after "
+        "it has ended here. Ctrl-C calls the migration off. --config names an mdcluster.toml.",
+        codes="1 also if the migration is called off."),
     "split": _change("--split ARRAY --name=SNAP [--force] [MEMBER]",
         "--split /dev/md/data --name=backup", options="name force",
         text="By default it takes the undamaged member with the highest role. A split that leaves "

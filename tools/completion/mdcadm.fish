@@ -45,6 +45,7 @@ complete -c mdcadm -l exclusive -d 'let only one node at a time run an array; al
 complete -c mdcadm -l shared -d 'undo --exclusive'
 complete -c mdcadm -l activate -d 'start an exclusive array on this node'
 complete -c mdcadm -l migrate -d 'with --activate - as a second node, for a live migration'
+complete -c mdcadm -l migrate-guest -d 'migrate a libvirt guest that has no failover to a node'
 complete -c mdcadm -l run-after-wait -d 'with --activate or --assemble - as --run, but first wait for missing members'
 complete -c mdcadm -l deactivate -d 'stop an exclusive array on this node'
 complete -c mdcadm -l split -d 'make a raid1 member a read-only snapshot'

@@ -9,6 +9,7 @@ candidate that is not the owner.
   `permits.py` tells libvirt's hook which guests may start or arrive.
 * The agent also carries out a live migration (`duties.py`). `obstacles.py` finds the reasons
   against one, `sending.py` moves one guest, and `departure.py` notices when that guest has left.
+* `unmanaged.py` migrates a guest that has no failover, for `mdcadm --migrate-guest`.
 * The daemon gives every candidate the current bundles (`handlers/failover/bundle_exchange.py`).
   `copies.py` compares and fetches them, `packing.py` converts between them and libvirt's files,
   `store.py` keeps them on disk, and `bundles.py` defines their format.

@@ -179,7 +179,7 @@ class Duties:
             return self.assignment.duty is not Duty.ALONE
 
         route = self._saved.guest, self._saved.peer
-        return GuestMigration(self._host, self._commands, self._libvirt, route, may_resume)
+        return GuestMigration(self._host.now_ms, self._commands, self._libvirt, route, may_resume)
 
     def _end_transfer(self, result: MigrationResult, assignment: Assignment) -> None:
         """Record the result of one guest's migration, and forget the guest if it has left.
@@ -192,6 +192,8 @@ class Duties:
             self._keeper.note_guests(
                 tuple(one for one in self._keeper.progress.guests if one.name != guest)
             )
+            if result.error:
+                result = result._replace(error=f"{result.error}; it starts afresh")
         if result.error:
             log.warning("%s", result.error)
         if result.error and assignment.duty is Duty.SEND:

@@ -1,7 +1,6 @@
 """The marker files that tell libvirt's hook which guests may start or arrive on this host.
 
-Their names are a released format, since an administrator copies the hook and may keep the copy
-through upgrades.
+Their names are a released format, since an upgrade replaces the hook while the old agent runs.
 """
 
 from collections.abc import Collection

@@ -65,9 +65,11 @@ def _start_time(process: Path) -> str:
     return "".join(stat_fields(process)[_START_TIME_FIELD : _START_TIME_FIELD + 1])
 
 
-class GuestProcesses:
-    def __init__(self, host: Host, files: LibvirtFiles) -> None:
-        self._host, self._files = host, files
+class QemuWatch:
+    """Tells which guests have a QEMU process on this host."""
+
+    def __init__(self, files: LibvirtFiles) -> None:
+        self._files = files
         self._known: dict[str, Qemu] = {}
 
     def is_running(self, guest: str) -> bool:
@@ -75,6 +77,18 @@ class GuestProcesses:
 
     def departure(self, guest: str) -> Departure:
         return Departure(self._files.log_file(guest), lambda: self.is_running(guest))
+
+    def _qemu(self, guest: str) -> Qemu | None:
+        known = self._known.get(guest)
+        if not (known and known.is_alive) and (found := find_qemu(self._files, guest)):
+            self._known[guest] = found
+        return self._known.get(guest)
+
+
+class GuestProcesses(QemuWatch):
+    def __init__(self, host: Host, files: LibvirtFiles) -> None:
+        super().__init__(files)
+        self._host = host
 
     def pids(self, guests: Iterable[str]) -> set[int]:
         """Return the PIDs of the guests' QEMU and helper processes. The guests are down only when
@@ -91,12 +105,6 @@ class GuestProcesses:
         found = self._qemus(guests)
         self._signal(found, signal.SIGKILL)
         self._scopes(found).kill()
-
-    def _qemu(self, guest: str) -> Qemu | None:
-        known = self._known.get(guest)
-        if not (known and known.is_alive) and (found := find_qemu(self._files, guest)):
-            self._known[guest] = found
-        return self._known.get(guest)
 
     def _qemus(self, guests: Iterable[str]) -> list[Qemu]:
         return [qemu for guest in guests if (qemu := self._qemu(guest))]

@@ -2,23 +2,23 @@
 
 If the target's last reply is lost, libvirt lets the guest keep running on this host, although the
 target has a complete copy. So the copy arrives paused. This host resumes it only after the
-migration has ended the guest's QEMU here. The target kills a copy that is never resumed.
+migration has ended the guest's QEMU here. The caller sees to it that a copy which is never resumed
+is killed.
 """
 
 import asyncio
 import logging
 import re
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from mdcluster.failover.guests.processes import GuestProcesses
+from mdcluster.failover.guests.processes import QemuWatch
 from mdcluster.failover.guests.virsh import QUERY_S, State, Virsh, VirshError
 from mdcluster.failover.host.commands import Commands, Dialogue, summarise
-from mdcluster.failover.host.host import Host
 
 log = logging.getLogger("mdcluster.daemon")
 
@@ -89,9 +89,9 @@ class GuestMigration:
 
     def __init__(
         self,
-        host: Host,
+        now_ms: Callable[[], int],
         commands: Commands,
-        libvirt: tuple[Virsh, GuestProcesses],
+        libvirt: tuple[Virsh, QemuWatch],
         route: tuple[str, str],
         may_resume: Callable[[], bool],
     ) -> None:
@@ -100,23 +100,23 @@ class GuestMigration:
         `may_resume` tells whether the guest may still be resumed on the target. It must return
         False once this host alone has the arrays again, since this host may then start the guest.
         """
-        self._host, self._commands, self._may_resume = host, commands, may_resume
+        self._now_ms, self._commands, self._may_resume = now_ms, commands, may_resume
         self._virsh, self._processes = libvirt
         self._guest, self._peer = route
 
     async def run(
-        self, is_wanted: Callable[[], bool], on_progress: Callable[[int], None]
+        self, is_wanted: Callable[[], bool], on_progress: Callable[[int], None], *options: str
     ) -> MigrationResult:
         """Migrate the guest, resume it on the target, and return which host has it.
 
         The migration is aborted once `is_wanted` returns False. `on_progress` gets the percentage
         sent every few seconds. Raise `VirshError` if libvirt does not tell where the guest is; the
-        caller must then repeat `recover` until that returns a result.
+        caller must then repeat `recover` until that returns a result. `options` are for virsh.
         """
         # The connection for the resume is opened first, since the guest would have to wait for it.
         async with self._remote_shell() as shell:
             departure = asyncio.create_task(self._processes.departure(self._guest).wait())
-            migration = asyncio.create_task(self._migrate())
+            migration = asyncio.create_task(self._migrate(options))
             helpers = (self._abort_unless(is_wanted), self._report(on_progress))
             tasks = [asyncio.create_task(one) for one in helpers]
             try:
@@ -150,7 +150,7 @@ class GuestMigration:
         paused, resume it on the host that has it. Raise `VirshError` if libvirt cannot tell yet
         which host that is.
         """
-        while self._processes.is_running(self._guest) and await self._has_job():
+        while self._processes.is_running(self._guest) and await self.has_job():
             await self._abort()
             await asyncio.sleep(POLL_S)
         # QEMU ends before libvirt records why, so the two must agree.
@@ -166,15 +166,16 @@ class GuestMigration:
         async with self._remote_shell() as shell:
             return await self._resume(shell)
 
-    async def _migrate(self) -> VirshError | None:
-        words = "--domain", self._guest, "--desturi", uri_of(self._peer), *_OPTIONS
+    async def _migrate(self, options: Sequence[str]) -> VirshError | None:
+        words = "--domain", self._guest, "--desturi", uri_of(self._peer), *_OPTIONS, *options
         try:
             await self._virsh.call("migrate", *words, deadline_s=None)
         except VirshError as error:
             return error
         return None
 
-    async def _has_job(self) -> bool:
+    async def has_job(self) -> bool:
+        """Return whether libvirt is migrating, saving or backing up the guest."""
         try:
             return not _NO_JOB.search(await self._job_info())
         except VirshError:
@@ -207,14 +208,14 @@ class GuestMigration:
         return self._commands.dialogue(*argv)
 
     async def _resume(self, open_shell: Dialogue) -> MigrationResult:
-        deadline_ms = self._host.now_ms() + RESUME_MS
+        deadline_ms = self._now_ms() + RESUME_MS
         cause, may_pass = await self._try_resume(open_shell)
-        while may_pass and self._may_resume() and self._host.now_ms() < deadline_ms:
+        while may_pass and self._may_resume() and self._now_ms() < deadline_ms:
             log.warning("guest %s: it is not resumed yet: %s", self._guest, cause)
             await asyncio.sleep(ABORT_PERIOD_S)
             async with self._remote_shell() as shell:
                 cause, may_pass = await self._try_resume(shell)
-        lost = f"{self._guest} could not be resumed on {self._peer}, and starts afresh: {cause}"
+        lost = f"{self._guest} could not be resumed on {self._peer}: {cause}"
         return MigrationResult(Place.THERE, lost if cause else "")
 
     async def _try_resume(self, shell: Dialogue) -> _Attempt:

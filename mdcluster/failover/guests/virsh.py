@@ -126,7 +126,7 @@ class Virsh:
         return {name: State(int(state), int(reason)) for name, state, reason in found}
 
     async def define(self, xml: str) -> None:
-        async with _as_file(xml) as path:
+        async with as_file(xml) as path:
             await self.call("define", "--file", path)
 
     async def start(self, guest: str) -> None:
@@ -158,7 +158,7 @@ class Virsh:
         return True
 
     async def require_cpu(self, machine: Machine, cpu: str) -> None:
-        async with _as_file(cpu) as path:
+        async with as_file(cpu) as path:
             options = _options(machine, "--emulator")
             await self.call("hypervisor-cpu-compare", "--file", path, "--error", *options)
 
@@ -170,7 +170,7 @@ def _options(machine: Machine, emulator_option: str) -> list[str]:
 
 
 @asynccontextmanager
-async def _as_file(text: str) -> AsyncIterator[str]:
+async def as_file(text: str) -> AsyncIterator[str]:
     """Yield the path of a file in memory that holds `text`.
 
     Nothing is written to disk, since a definition may hold passwords.

@@ -15,7 +15,6 @@ SUBSTITUTIONS = {
     "mpathb": "d2",
     "apt install": "dpkg-query -W",  # guests have the host's packages
     "fence_apc ip=pdu username=admin password=secret": "fence_lab",
-    "qemu+ssh": "qemu+tcp",
 }
 """The substitutions that the lab makes in the manual's code blocks, unless a test has its own."""
 _HEADING_OR_BLOCK = re.compile(r"^#+ ([^\n]*)|^ *```(\w+)\n(.*?)^ *```", re.M | re.S)
