@@ -100,6 +100,7 @@ class Calls:
         table, end_s = self._array.table, time.monotonic() + DISK_TIMEOUT_S
         return lambda: (
             table.io_waits_at_gate
+            or self._array.ranges.awaits_preempted_writes
             or (time.monotonic() < end_s and (table.waits_for_devices or or_while()))
         )
 

@@ -6,6 +6,7 @@
 import ctypes
 import errno
 import fcntl
+import importlib
 import itertools
 import marshal
 import os
@@ -98,6 +99,9 @@ def _main(control: socket.socket, daemon_pid: int) -> None:
     libc = ctypes.CDLL(None)
     # Die with the daemon, so that none of its requests runs after the next daemon has started.
     libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    sys.path.append(os.path.dirname(__file__))
+    wait = importlib.import_module("task_wait").wait_for_preempted_tasks
+    _CALLS[wait.__name__] = wait
     libc.mlockall(_MCL_ALL)
     threading.stack_size(_STACK_BYTES)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):

@@ -6,6 +6,8 @@
   with `md_cloned_bio` do not have this fault.
 * Before an operation in which md waits for all I/O, the driver suspends all writes. Otherwise a
   write that fails meanwhile could be unblocked only after that wait.
+* On a kernel that preempts, a write can pass md's check just before a move, and be counted after it
+  (`linux/preemption.py`). So a move that adds sectors waits for such writes, and then drains again.
 """
 
 import logging
@@ -24,6 +26,7 @@ from mdcluster.md.kernel.device.array_device import (
     run_in_thread,
 )
 from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.linux import preemption
 from mdcluster.md.kernel.linux.sysfs import SysfsError
 from mdcluster.md.kernel.parts.admission import WriteAdmission, WritesBlockedError
 from mdcluster.md.kernel.parts.blocked_writes import BlockedWrites
@@ -43,6 +46,8 @@ class SuspendedRanges:
     _move_lock: threading.Lock = field(default_factory=threading.Lock)
     _lock: threading.Lock = field(default_factory=threading.Lock)
     lacks_bitmap: bool = field(default=False, init=False)  # Its reload was interrupted.
+    awaits_preempted_writes: bool = field(default=False, init=False)
+    _drained_sectors: tuple[int, int] = (0, 0)  # suspended, and no preempted write can land there
 
     def suspend(self, timeout_s: float = MD_TIMEOUT_S) -> None:
         """Move md's suspended range as requested, and return when its writes have drained. The
@@ -53,17 +58,44 @@ class SuspendedRanges:
             self._wait_for_unblock(timeout_s)
             done: tuple[int, int] | None = None
             while (wanted := self._target_range()) != done:
-                for attribute, value in sysfs_writes_for_move(
-                    self.md.dir.suspended_sectors, wanted
-                ):
-                    self._wait_for_unblock(timeout_s)  # A member may fail between sysfs writes.
-                    with (
-                        self.blocked_writes.md_may_wait_for_writes()
-                        if kernel_version() < (6, 7)
-                        else nullcontext()
-                    ):
-                        self.md.dir.write(attribute, value)
+                self._move(wanted, timeout_s)
                 done = wanted
+
+    def _move(self, wanted: tuple[int, int], timeout_s: float) -> None:
+        old, drained = self.md.dir.suspended_sectors, self._drained_sectors
+        writes = sysfs_writes_for_move(old, wanted)
+        self._drained_sectors = max(drained[0], wanted[0]), min(drained[1], wanted[1])
+        if self._may_miss_write(wanted):
+            # A last write that only narrows the range also serves as the second drain.
+            after_first = _range_after(old, writes[:-1])
+            narrows = bool(writes) and _covers(after_first, wanted)
+            self._write_all(writes[:-1] if narrows else writes, timeout_s)
+            writes = writes[-1:] if narrows else [("suspend_hi", wanted[1])]
+            self.awaits_preempted_writes = True
+            try:
+                preemption.wait_for_preempted_writes(self.md.root.parent)
+            finally:
+                self.awaits_preempted_writes = False
+        self._write_all(writes, timeout_s)
+        self._drained_sectors = wanted
+
+    def _may_miss_write(self, span: tuple[int, int]) -> bool:
+        """md rejects the writes to a read-only array before it checks them against the range."""
+        return (
+            not _covers(self._drained_sectors, span)
+            and preemption.may_preempt(self.md.root.parent)
+            and self.md.dir.state != "readonly"
+        )
+
+    def _write_all(self, writes: list[tuple[str, int]], timeout_s: float) -> None:
+        for attribute, value in writes:
+            self._wait_for_unblock(timeout_s)  # A member may fail between sysfs writes.
+            with (
+                self.blocked_writes.md_may_wait_for_writes()
+                if kernel_version() < (6, 7)
+                else nullcontext()
+            ):
+                self.md.dir.write(attribute, value)
 
     def _wait_for_unblock(self, timeout_s: float) -> None:
         delays_s = poll_delays_s()
@@ -127,7 +159,7 @@ class SuspendedRanges:
         if self.table.pending_failure() or not self._move_lock.acquire(blocking=False):
             return False
         try:
-            return self.is_request_applied
+            return self.is_request_applied and not self._may_miss_write(self._target_range())
         finally:
             self._move_lock.release()
 
@@ -140,6 +172,15 @@ class SuspendedRanges:
         """Run `suspend` in a thread. If a write fails meanwhile, raise and let the thread go on."""
         self.admission.raise_if_writes_blocked()
         run_in_thread(self.suspend, self.admission.raise_if_writes_blocked)
+
+
+def _covers(outer: tuple[int, int], inner: tuple[int, int]) -> bool:
+    return inner[0] >= inner[1] or (outer[0] <= inner[0] and inner[1] <= outer[1])
+
+
+def _range_after(old: tuple[int, int], writes: list[tuple[str, int]]) -> tuple[int, int]:
+    written = dict(writes)
+    return written.get("suspend_lo", old[0]), written.get("suspend_hi", old[1])
 
 
 def sysfs_writes_for_move(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
