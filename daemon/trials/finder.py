@@ -118,6 +118,7 @@ class FactFinder:
             has_cable=host.cabling.has_cable,
             on_cable=host.cabling.on_cable,
             differences=self._differences.result or (),
+            has_programs=bool(self._live.settings.failover.start_program),
         )
 
     async def after_reload(self, situation: Situation) -> Situation:

@@ -138,10 +138,21 @@ def _config(args: FailoverArgs, view: NodeView, found: StorageStack) -> Failover
         _node_names(_given(args.prefer, preferred), view),
         _given(args.reboot, old.reboots),
     )
+    _refuse_lists(config.services, old.services, found.services(names))
     # The writer checks this too, but only after the candidates have been asked.
     if refusal := settings_refusal(view.cluster, config, {one.uuid: one for one in states}):
         raise RequestError(refusal)
     return config
+
+
+def _refuse_lists(services: Services, stored: Services, mounted: Services) -> None:
+    """Refuse a mount point with a comma, unless it is in use, because a list was probably meant."""
+    in_use = (*stored.mount_points, *mounted.mount_points)
+    for point in services.mount_points:
+        if "," in point and point not in in_use:
+            cause = f"{point} is a list, but a mount point is one directory"
+            hint = "repeat --with-array for each array; if the comma is meant, mount it there first"
+            raise RequestError(Refusal(Code.INVALID, cause, hint))
 
 
 def _takes_stack_for_guests(args: FailoverArgs, old: Services, found: StorageStack) -> bool:

@@ -73,12 +73,9 @@ def test_commands_that_0_7_accepted_run_with_a_warning(admin):
     admin("a", "--failover", "r", f"--mount={outer}", "--candidates=a")
     words = "--failover", "s", f"--mount={outer}/www", "--candidates=b,c"
     said = admin("a", *words, "--prefer=b", "--prefer=c")
-    assert "only the last --prefer counts" in said and "no candidate in common" in said
+    assert "only the last --prefer counts" in said
     assert "Preferred : c\n" in admin("a", "--detail", "s")
-    assert "nested mount" not in admin("a", "--doctor", code=None)
-
-    assert "both may run on b," in admin("a", "--failover", "r", "--candidates=a,b")
-    assert "nested mount" in admin("a", "--doctor", code=None)
+    assert "hide the other on b;" in admin("a", "--failover", "r", "--candidates=a,b", code=1)
 
 
 @pytest.mark.soak

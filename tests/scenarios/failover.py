@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import (
+    AdvanceFailover,
     ClearFailures,
     MoveFailover,
     SetDrained,
@@ -180,14 +181,21 @@ class FailoverCommands:
 
     def change_failover(self, *words):
         options = dict(word.split("=") for word in words if "=" in word)
-        volumes = tuple(model.Volume(x) for x in words if "=" not in x and x != "reboot")
+        volumes = [model.Volume(x) for x in words if "=" not in x and x != "reboot"]
+        volumes[0] = replace(volumes[0], mount_point=options.get("mount", ""))
         nodes, preferred, guests = (
             tuple(options[key].split(",")) if key in options else ()
             for key in ("nodes", "prefer", "guests")
         )
-        services = model.Services(volumes, options.get("address", ""), guests=guests)
+        services = model.Services(tuple(volumes), options.get("address", ""), guests=guests)
         config = model.FailoverConfig(services, nodes, preferred, "reboot" in words)
         return SetFailover(config, options.get("definitions", ""))
+
+    def change_old_candidates(self, array, nodes):
+        """`old-candidates r0 a,b` stores these candidates unchecked, as an earlier release did."""
+        group = self._group(array)
+        config = replace(group.config, nodes=tuple(nodes.split(",")))
+        return AdvanceFailover(group, replace(group, config=config))
 
     def change_failover_mode(self, array, mode):
         return SetFailoverMode(array, model.Mode(mode))

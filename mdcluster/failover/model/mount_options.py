@@ -22,10 +22,10 @@ _IMPLYING: Final = {
 }
 _IMPLIED: Final = re.compile(
     r"rw|relatime|seclabel|data=ordered|attr2|inode64|logbufs=8|logbsize=32k|noquota|ssd"
-    r"|space_cache=v2|subvol=/|(stripe|sunit|swidth|subvolid)=\d+"
+    r"|space_cache=v2|(stripe|sunit|swidth|subvolid)=\d+"
 )
 """The options that are not recorded. The kernel lists them even if nobody has asked for them, and a
-later kernel may refuse them."""
+later kernel may refuse them. `subvol=/` is recorded, since btrfs may have another default."""
 
 
 def flags(options: Iterable[str]) -> list[str]:

@@ -1,7 +1,9 @@
 """The parts that check, mount and watch a file system, or bind a part of one."""
 
 import os
+import re
 import signal
+from contextlib import suppress
 from typing import Final
 
 from mdcluster.failover.host.causes import why_unit_failed
@@ -22,6 +24,7 @@ _FSCK_FATAL_BITS: Final = 2 | 4
 """The bits of fsck's exit code that prevent the mount, as they do at boot: a reboot is needed, or
 errors were left uncorrected."""
 _READ_ONLY_KINDS: Final = frozenset(("cramfs", "erofs", "iso9660", "romfs", "squashfs", "udf"))
+_QUOTA_FILE_OPTION: Final = re.compile(r"(usr|grp)?quota|(usr|grp)jquota=.+")
 
 
 class MountPart(ServicePart):
@@ -78,6 +81,11 @@ class MountPart(ServicePart):
         if not self.is_mounted:
             raise PartError(f"cannot mount {self._point}: {await self._cause(done)}")
         self._watch.postpone()  # The mount has just shown that the file system works.
+        if any(map(_QUOTA_FILE_OPTION.fullmatch, self._options.split(","))):
+            # systemd 252 runs quotaon only once per boot. The command fails if quotas are on
+            # already, and a file system that keeps them itself does not need it installed.
+            with suppress(FileNotFoundError):
+                await self._commands.run("quotaon", "--", self._point)
 
     async def _cause(self, done: CommandOutcome) -> str:
         unit = mount_unit_name(self._point)

@@ -1,8 +1,7 @@
 """The questions about a failover that the daemon answers by looking at its host."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from itertools import combinations, product
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +14,6 @@ from mdcluster.failover.host.commands import PATH, CommandOutcome
 from mdcluster.failover.host.host import array_device
 from mdcluster.failover.host.interpreters import interpreter_problems
 from mdcluster.failover.host.stack import find_stack
-from mdcluster.failover.model.mount_warnings import NESTING_RISK, are_nested
 from mdcluster.failover.model.records import MAPPER, HostSetup, Spec, Transient
 from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.failover.model.values import NFS_UNIT
@@ -108,7 +106,7 @@ class HostQueries:
         return await layer_obstacles(_run, _ROOT, spec) + await layer_advice(_run, _ROOT, spec)
 
     async def advice(self) -> list[Finding]:
-        found = warnings(Topic.HOST, *_nested_mounts(self._candidacies()))
+        found = list[Finding]()
         if self._candidacies():  # The forecast reports only the start program's interpreter.
             problems = interpreter_problems(self._setup().stop_program)
             found += warnings(Topic.HOST, *await asyncio.to_thread(list, problems))
@@ -124,19 +122,6 @@ class HostQueries:
         if not self._setup().runs_units:
             return []
         return await asyncio.to_thread(nfs.lock_warnings, _ROOT, _unit_property, mount_points)
-
-
-def _nested_mounts(specs: Sequence[Spec]) -> Iterator[str]:
-    """Yield a warning for each pair of failovers of which one has a mount point inside the
-    other's."""
-    for first, second in combinations(specs, 2):
-        points = ([x.mount_point for x in one.volumes if x.mount_point] for one in (first, second))
-        if pair := next((pair for pair in product(*points) if are_nested(*pair)), None):
-            yield (
-                f"the failovers of {first.name} and {second.name} have the nested mount points "
-                f"{pair[0]} and {pair[1]}; if both run on one host, {NESTING_RISK}; "
-                "give them separate --candidates"
-            )
 
 
 async def _run(*command: str) -> CommandOutcome:

@@ -16,6 +16,7 @@ from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.rules.forecast.conditions import checks_of
 from mdcluster.core.rules.forecast.facts import FACTS_EXPIRE_MS, NodeFacts, Situation
+from mdcluster.core.rules.forecast.programs import with_missing_programs
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.calls import FORECAST_FACTS, FORECAST_FACTS_CHANGED
@@ -76,7 +77,8 @@ class FactExchange:
             for voter in view.cluster.voters
             if voter.node
         }
-        return {name: facts for name, facts in found.items() if facts}
+        known = {name: facts for name, facts in found.items() if facts}
+        return with_missing_programs(view.cluster, known)
 
     def _own(self) -> NodeFacts | None:
         return _if_fresh(self.source.facts(), 0)
@@ -147,6 +149,7 @@ class FactExchange:
         if (facts := self._own()) is None:
             return  # The core keeps the last results until there are new ones.
         view = self._view()
+        facts = self.facts().get(view.name, facts)  # Some defects show only in a comparison.
         arrays = {state.uuid: state for state in array_states(view)}
         if (checks := checks_of(view.cluster, arrays, facts)) != self._checks:
             self._checks = checks

@@ -8,6 +8,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.core.rules.failover.fitness import owner_name
 from mdcluster.core.rules.forecast.facts import Situation
 from mdcluster.core.rules.forecast.forecast import forecast
 from mdcluster.core.rules.forecast.outcomes import (
@@ -19,6 +20,7 @@ from mdcluster.core.rules.forecast.outcomes import (
     Shortfall,
     Verdict,
 )
+from mdcluster.core.rules.forecast.programs import missing_programs
 from mdcluster.core.rules.forecast.promise import flawless, shortfalls
 from mdcluster.status.forecast.words import Words
 
@@ -45,12 +47,23 @@ def assess(situation: Situation, words: Words) -> Risks | None:
     if not any(verdicts.values()):
         return None
     found = [x for x in shortfalls(situation, table) if x.outcome.verdict is not Verdict.UNKNOWN]
+    problems = _waits((x for x in found if not x.is_maintenance), WaitCause.FORECAST, words)
     return Risks(
         tuple(words.losses(loss for loss in table if Verdict.STOPS in verdicts[loss])),
         any(Verdict.UNKNOWN in one for one in verdicts.values()),
-        tuple(_waits((x for x in found if not x.is_maintenance), WaitCause.FORECAST, words)),
+        (*_owners_without_program(situation, words), *problems),
         tuple(_waits((x for x in found if x.is_maintenance), WaitCause.MAINTENANCE, words)),
     )
+
+
+def _owners_without_program(situation: Situation, words: Words) -> Iterator[WaitInfo]:
+    """The forecast judges only the standbys, but an owner without its program may run nothing."""
+    for one in missing_programs(situation.cluster, situation.facts):
+        if one.node == owner_name(situation.cluster, one.failover):
+            name = words.array(one.failover.key)
+            text = f"{one.node} has {name}, but may not run its services: {one.detail}"
+            ends = "you restore that setting, and move the failover or stop and resume it"
+            yield WaitInfo(CLUSTER_KEY, text, 0, WaitCause.FORECAST.value, (one.node,), ends)
 
 
 def _waits(found: Iterable[Shortfall], cause: WaitCause, words: Words) -> Iterator[WaitInfo]:

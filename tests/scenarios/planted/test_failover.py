@@ -7,7 +7,7 @@ import pytest
 from mdcluster.core.env import Env
 from mdcluster.core.local import services
 from mdcluster.core.local.services import LocalServices
-from mdcluster.core.rules.failover import guests
+from mdcluster.core.rules.failover import guests, nesting
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
@@ -69,6 +69,9 @@ BUGS = {
         lambda *_, **__: None,
         "migration-faults",
     ),
+    "nested_mounts_get_a_common_candidate": (nesting, "clashes", lambda *_: [], "nesting"),
+    "an_occupied_node_is_eligible": (nesting, "occupied_nodes", lambda *_: {}, "nesting"),
+    "nested_starts_race": (nesting, "takes_occupied_node", lambda *_: False, "nesting"),
     "moves_for_late_paths": (storage_watch, "_OUTAGE_RETRY_TIMES", 0, "storage"),
 }
 

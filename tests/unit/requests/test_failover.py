@@ -163,8 +163,6 @@ def warned(options, *groups):
     [
         ("--mount=", "/var/log", "the host itself uses"),
         ("--with-array=logs:", "/etc/systemd/system", "the host itself uses"),
-        ("--mount=", "/srv/a,/srv/b", "is taken as one directory"),
-        ("--with-array=logs:", "/srv/l,more:/srv/m", "repeat --with-array"),
     ],
 )
 def test_an_unlikely_mount_point_is_accepted_with_one_warning(option, point, warning):
@@ -175,22 +173,46 @@ def test_an_unlikely_mount_point_is_accepted_with_one_warning(option, point, war
     assert warned(f"{option}{point} --reboot", model.Failover(config)) == []
 
 
+@pytest.mark.parametrize("option", ["--mount=/srv/a,/srv/b", "--with-array=logs:/l,more:/m"])
+def test_a_list_in_place_of_a_mount_point_is_refused(option):
+    with pytest.raises(RequestError, match=r"is a list.*repeat --with-array"):
+        new_config(typed(option), view())
+
+
+def test_a_directory_with_a_comma_is_accepted_if_it_is_in_use():
+    stored = mounted(DATA, "/srv/a,b")
+    assert new_config(typed("--reboot"), view(stored)).services == stored.config.services
+    found = STACK._replace(mapped=(model.FileSystem("vg-a", "/srv/a,b"),))
+    assert new_config(typed("--mount=/srv/a,b"), view(), found).services.mapped == found.mapped
+
+
 @pytest.mark.parametrize("point", ["/srv", "/srv/a/b"])
-def test_nested_mount_points_are_accepted_with_a_warning(point):
+def test_nested_mount_points_need_separate_candidates(point):
     logs = mounted(LOGS, "/srv/a", "n0", "n1")
-    (apart,) = warned(f"--mount={point} --candidates=n2", logs)
-    assert "which the failover of logs mounts, are nested; that is safe only while" in apart
-    (together,) = warned(f"--mount={point}", logs)
-    assert "both may run on n0 and n1" in together
+    assert warned(f"--mount={point} --candidates=n2", logs) == []
+    with pytest.raises(RequestError, match=r"hide the other on n0, n1; .*separate --candidates"):
+        warned(f"--mount={point}", logs)
 
 
-def test_new_candidates_that_let_nested_mounts_meet_are_warned_of():
-    groups = mounted(LOGS, "/srv/a", "n0", "n1"), mounted(DATA, "/srv", "n2")
-    (text,) = warned("--candidates=n1,n2", *groups)
-    assert "both may run on n1, where" in text
+@pytest.mark.parametrize("candidates", ["n1,n2", ""])
+def test_new_candidates_may_not_let_nested_mounts_meet(candidates):
+    groups = mounted(LOGS, "/srv/a", "n1"), mounted(DATA, "/srv", "n2")
+    with pytest.raises(RequestError, match="hide the other on n1;"):
+        warned(f"--candidates={candidates}", *groups)
 
 
-def test_only_the_same_mount_point_is_refused():
+def test_a_former_candidate_counts_until_the_failover_has_left_it():
+    logs = replace(owned(0), config=mounted(LOGS, "/srv/a", "n1").config)
+    with pytest.raises(RequestError, match="hide the other on n0;"):
+        warned("--mount=/srv --candidates=n0", logs)
+
+
+@pytest.mark.parametrize("options", ["--reboot", "--candidates=n0,n1"])
+def test_a_stored_pair_of_nested_mounts_can_be_changed_and_separated_in_steps(options):
+    assert warned(options, mounted(LOGS, "/srv/a"), mounted(DATA, "/srv")) == []
+
+
+def test_the_same_mount_point_is_refused_but_not_a_similar_one():
     assert warned("--mount=/srv/ab", mounted(LOGS, "/srv/a")) == []
     with pytest.raises(RequestError, match="belongs to the failover of logs"):
         warned("--mount=/srv/a", mounted(LOGS, "/srv/a"))

@@ -106,6 +106,11 @@ def test_an_earlier_record_stays_until_the_cure_is_run(mounted):
     assert (cured.volumes[0].mount_options, differs(cured, found)) == ("defaults,nosuid", None)
 
 
+def test_the_top_subvolume_is_recorded_since_it_need_not_be_the_default(mounted):
+    found = mounted("md_data / /srv/a relatime btrfs ssd,subvolid=5,subvol=/")
+    assert configured("--mount=auto", found).mounts == (Volume(DATA.uuid, "/srv/a", "subvol=/"),)
+
+
 def test_a_partition_and_further_subvolumes_are_recorded(mounted):
     found = mounted("md_data1 / /srv/a relatime ext4 rw")
     assert configured("--mount=/srv/a", found).mounts == (ArrayPart(DATA.uuid, 1, "/srv/a"),)

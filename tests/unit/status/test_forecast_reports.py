@@ -35,6 +35,7 @@ from mdcluster.core.rules.forecast.facts import (
     Situation,
 )
 from mdcluster.core.rules.forecast.forecast import forecast, planned_move
+from mdcluster.core.rules.forecast.programs import with_missing_programs
 from mdcluster.core.timing import Timing
 from mdcluster.daemon.trials.periodic import PeriodicCheck
 from mdcluster.errors import RequestError
@@ -102,6 +103,31 @@ def test_a_note_says_why_no_fencing_method_would_work(providers, reason):
     facts = NodeFacts(fencing=tuple(FenceMethod(one, 0) for one in providers))
     (note,) = what_if(two_sites(alpha=facts, beta=facts)).notes
     assert reason in note.reason and "or a watchdog in [fence]" in note.ends
+
+
+def problems_with_programs(alpha, beta, units=()):
+    situation = two_sites(
+        alpha=replace(SOUND, has_programs=alpha), beta=replace(SOUND, has_programs=beta)
+    )
+    (failover,) = situation.cluster.failovers
+    config = FailoverConfig(replace(failover.config.services, units=units))
+    cluster = replace(situation.cluster, failovers=(replace(failover, config=config),))
+    facts = with_missing_programs(cluster, situation.facts)
+    situation = replace(situation, cluster=cluster, facts=facts)
+    return [wait.reason for wait in risks.assess(situation, words(situation)).problems]
+
+
+def test_a_standby_or_an_owner_that_lacks_the_start_program_of_another_is_a_problem():
+    (standby,), (owner,) = problems_with_programs(True, False), problems_with_programs(False, True)
+    assert "beta could not run the services: its settings lack the [failover] start_pr" in standby
+    assert owner.startswith("alpha has a failover, but may not run its services")
+
+
+@pytest.mark.parametrize(
+    "case", [(True, True), (False, False), (True, None), (True, False, ("db.service",))]
+)
+def test_equal_or_unknown_settings_and_a_failover_with_units_are_no_problem(case):
+    assert problems_with_programs(*case) == []
 
 
 def test_a_stop_has_a_note_with_its_cause_and_cure():

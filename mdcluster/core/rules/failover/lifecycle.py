@@ -21,6 +21,7 @@ from mdcluster.core.model.failover import (
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
+from mdcluster.core.rules.failover import nesting
 from mdcluster.core.rules.failover.guests import guest_states, with_definitions, with_guest_states
 from mdcluster.core.timing import Timing
 
@@ -136,7 +137,10 @@ def change_failover(
 ) -> ClusterState | Refusal:
     match change:
         case changes.AdvanceFailover(before, after):
-            return _with_failover(cluster, after) if before in cluster.failovers else cluster
+            is_stale = before not in cluster.failovers
+            if is_stale or nesting.takes_occupied_node(cluster, before, after):
+                return cluster
+            return _with_failover(cluster, after)
         case changes.SetDrained(node, on):
             if on and cluster.voter_named(node) is None:
                 return unknown_node(cluster, node)
@@ -222,6 +226,8 @@ def _command(
         return Refusal(Code.CONFLICT, f"{change.node} is drained", hint)
     if not is_candidate(cluster, failover, change.node):
         return Refusal(Code.CONFLICT, f"{name} may run only on {', '.join(failover.config.nodes)}")
+    if nested := nesting.occupied_nodes(cluster, failover).get(change.node):
+        return nesting_refusal(nested, [change.node], arrays)
     if failover.mode is Mode.SUSPENDED:
         hint = run_first("--failover-resume", name)
         return Refusal(Code.CONFLICT, f"the failover of {name} is suspended", hint)
@@ -256,9 +262,36 @@ def settings_refusal(
         if refusal := _overlap_refusal(config.services, other, arrays):
             return refusal
     old = failover_of(cluster, new.key)
+    if refusal := _new_clash_refusal(cluster, old, config, arrays):
+        return refusal
     if old and old.ownership and old.config.services != config.services:
         return _live_change_refusal(cluster, old, _name_of(new.key, arrays))
     return None
+
+
+def _new_clash_refusal(
+    cluster: ClusterState, old: Failover | None, config: FailoverConfig, arrays: Arrays
+) -> Refusal | None:
+    """Refuse settings that let nested mounts meet on a further node.
+
+    A clash that is stored already is no reason, since its cure can take several commands.
+    """
+    known = nesting.clashes(cluster, old) if old else []
+    new = replace(old, config=config) if old else Failover(config)
+    if not (added := [one for one in nesting.clashes(cluster, new) if one not in known]):
+        return None
+    nodes = [one.node for one in added if one.nesting == added[0].nesting]
+    return nesting_refusal(added[0].nesting, nodes, arrays)
+
+
+def nesting_refusal(nested: nesting.Nesting, nodes: Sequence[str], arrays: Arrays) -> Refusal:
+    cause = (
+        f"{nested.point} and {nested.other_point}, which the failover of "
+        f"{_name_of(nested.other, arrays)} mounts, are nested, so one could hide the other on "
+        f"{', '.join(nodes)}"
+    )
+    cure = "give the two failovers separate --candidates, or make them one with --with-array"
+    return Refusal(Code.CONFLICT, cause, cure)
 
 
 def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Failover | Refusal:

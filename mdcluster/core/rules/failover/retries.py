@@ -10,6 +10,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import Cause, Failover, Mode, ServiceState, ServiceStatus
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.cluster.votes import is_host_quorum
+from mdcluster.core.rules.failover import nesting
 from mdcluster.core.rules.failover.guests import with_reported_guests
 from mdcluster.core.rules.failover.lifecycle import (
     Arrays,
@@ -197,8 +198,11 @@ def eligible_nodes(
 
     The voter that a move has left is added as a last resort, even if it is drained or no longer a
     candidate. That happens if the move has failed, or all ready candidates have failed or `refused`
-    to activate the arrays, or the failover has failed at least `FAILURES_MAX` times.
+    to activate the arrays, or the failover has failed at least `FAILURES_MAX` times. A node
+    that holds a failover with a nested mount point is never eligible.
     """
+    occupied = nesting.occupied_nodes(cluster, failover)
+    ready = [name for name in ready if name not in occupied]
     nodes = [name for name in ready if is_candidate(cluster, failover, name)]
     tried = {*refused, *(failure.node for failure in failover.failures)}
     is_last_resort = tried.issuperset(nodes) or failover.failure_count >= model.FAILURES_MAX

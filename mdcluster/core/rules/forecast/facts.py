@@ -90,6 +90,7 @@ class NodeFacts:
     has_cable: bool = False  # its cluster network can lose its carrier, which loopback cannot
     on_cable: tuple[ArrayId, ...] = ()  # the failovers whose address depends on the same cable
     differences: tuple[Difference, ...] = ()  # of the failovers that the node runs
+    has_programs: bool | None = None  # it has a `start_program`; None if its daemon does not say
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,7 +40,7 @@ from mdcluster.core.model.failover import (
 )
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.rules.failover import guests
+from mdcluster.core.rules.failover import guests, nesting
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
@@ -202,6 +202,14 @@ class FailoverReconciler:
             for name, node in self._ready_nodes(failover).items()
             for one in self._reports[node.node][1].unfit
             if one.group == failover.key
+        }
+
+    def _occupied(self, failover: Failover) -> dict[str, str]:
+        """Return the ready candidates that hold a nested failover, each with that reason."""
+        return {
+            name: f"{name} has {one.other_point} of another failover, nested with {one.point}"
+            for name, one in nesting.occupied_nodes(self._cluster, failover).items()
+            if name in self._ready_nodes(failover)
         }
 
     def condition_of(self, node: Incarnation) -> Condition:
@@ -373,9 +381,9 @@ class FailoverReconciler:
         if not self._is_settled(failover) or (not is_chosen and self._awaits_nodes(failover)):
             return failover
         if not nodes:
-            return replace(
-                failover, problem="every candidate is down, drained, or without its agent"
-            )
+            occupied = "; ".join(self._occupied(failover).values())
+            problem = occupied or "every candidate is down, drained, or without its agent"
+            return replace(failover, problem=rules.clipped(problem))
         node = placement.place(
             failover, nodes, states, self._unfit(failover), self._doubted(failover)
         )
@@ -441,10 +449,10 @@ class FailoverReconciler:
         is_drained = not rules.is_candidate(self._cluster, failover, owner)
         is_fault_due = self._is_fault_due(failover, fault)
         if failover.target or (is_drained and not failover.failed_move):
-            return self._move_as_planned(failover, owner, nodes)
+            return self._move_as_planned(failover, owner, self._vacant(failover, nodes))
         if not is_fault_due:
             self._progress_of(failover).move = None
-        elif able := self._nodes_with_copy(failover, nodes):
+        elif able := self._nodes_with_copy(failover, self._vacant(failover, nodes)):
             left = self._leave(failover, Stage.STOPPING, Cause.SERVICE_FAILED, fault)
             states = self._states(failover)
             best = rules.best_node(left, able, states, self._env.sites, (), self._doubted(failover))
@@ -452,6 +460,10 @@ class FailoverReconciler:
         if is_drained:
             return _noting(failover, f"it cannot leave {owner}: {failover.failed_move}")
         return _noting(failover, "; ".join(unfit.values()))
+
+    def _vacant(self, failover: Failover, nodes: dict[str, Incarnation]) -> dict[str, Incarnation]:
+        occupied = self._occupied(failover)
+        return {name: node for name, node in nodes.items() if name not in occupied}
 
     def _is_fault_due(self, failover: Failover, fault: str) -> bool:
         progress, now_ms = self._progress_of(failover), self._env.now_ms
@@ -478,11 +490,10 @@ class FailoverReconciler:
         is_undecided = not (move and move.has_failed) if nodes else self._awaits_nodes(failover)
         if is_undecided:
             return failover
+        unable = self._unfit(failover) | self._occupied(failover)
         if failover.target:
-            return _noting(
-                replace(failover, target=""), self._unfit(failover).get(failover.target, "")
-            )
-        obstacles = {name: f"{name} reaches no full copy" for name in nodes} | self._unfit(failover)
+            return _noting(replace(failover, target=""), unable.get(failover.target, ""))
+        obstacles = {name: f"{name} reaches no full copy" for name in nodes} | unable
         obstacles.pop(owner, None)
         cause_text = "; ".join(obstacles.values()) or "no other candidate is ready"
         return _noting(failover, f"it cannot leave {owner}: {cause_text}")

@@ -467,3 +467,11 @@ async def test_a_failed_stop_is_repeated_after_an_embedded_daemon_has_gone(rig, 
         rig.failing = set()
     await rig.agent
     assert rig.states() == ([] if is_deleted else [(1, "down")])
+
+
+async def test_quotas_are_switched_on_before_the_units_start(rig):
+    rig.failing.add("quotaon /srv/data")  # They may be on already.
+    volume = VolumeSpec("data", "/srv/data", "usrjquota=aquota.user,jqfmt=vfsv1")
+    rig.order(Action.RUN, spec=SPEC._replace(volumes=(volume,)))
+    steps = await rig.reaches("up")
+    assert steps[steps.index("start srv-data.mount") + 1] == "quotaon /srv/data"
