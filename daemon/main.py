@@ -27,6 +27,7 @@ from mdcluster.config.settings import SETTINGS_FILE, Settings, load_settings
 from mdcluster.control import checkup
 from mdcluster.control.checkup import Topic
 from mdcluster.control.json_records import to_json
+from mdcluster.daemon import secret_files
 from mdcluster.daemon.checks.advice import advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.exit_codes import EXIT_DANGER, exit_code
@@ -114,6 +115,7 @@ def parser() -> argparse.ArgumentParser:
         ("--provision", "serve mdcadm --setup on standard input"),
         ("--guard-shutdown", "fail held I/O that keeps the host from going down"),
         ("--park-io", "keep held I/O off the CPU until a daemon runs"),
+        ("--protect-secrets", "close this node's passwords and keys to other users"),
         ("--run-failover", "run the mounts, addresses and units of failovers"),
     ):
         add(option, action="store_true", help=text)
@@ -140,6 +142,8 @@ def main(argv: list[str] | None = None) -> int:
         return _guard_shutdown(args) if args.guard_shutdown else _park_io(args)
     if args.run_failover:
         return _run_failover()
+    if args.protect_secrets:
+        return _protect_secrets(args)
     if args.self_test:
         return _self_test(in_json=args.json)
     return _provision(args) if args.provision else _run_node(args)
@@ -155,6 +159,8 @@ def _run_node(args: argparse.Namespace) -> int:
         if args.keygen:
             print_key(settings.paths.state_dir, rotate=args.rotate, as_json=args.json)
             return 0
+        secrets = secret_files.node_secrets(settings, Path(settings_file))
+        closed = [] if args.check else secret_files.close_to_others(secrets)
         file = load_cluster_file(args.clusterips)
         hosts = [address.host for node in file.nodes for address in node.addresses]
         check_agent_node_names(settings, (node.name for node in file.nodes))
@@ -168,10 +174,14 @@ def _run_node(args: argparse.Namespace) -> int:
         return _check(settings, file, line, args)
     tune_process()
     # These imports are slow, so they come after configuration errors have been reported.
+    from mdcluster.daemon.access import refuse_open_access  # noqa: PLC0415
     from mdcluster.daemon.live_config import DaemonConfig  # noqa: PLC0415
     from mdcluster.daemon.service import Service  # noqa: PLC0415
 
     log_to_stderr(line.name, args.log_format or settings.log.format, settings.log.level)
+    log = logging.getLogger("mdcluster.daemon")
+    for path in closed:
+        log.warning("%s", secret_files.closed_text(path))
     config = DaemonConfig(
         settings,
         Path(args.clusterips),
@@ -182,10 +192,10 @@ def _run_node(args: argparse.Namespace) -> int:
         Path(settings_file),
     )
     try:
+        refuse_open_access(settings, Path(settings_file), file)
         return asyncio.run(_serve(Service(config, SystemdNotifier())))
     except Exception as error:  # An uncaught bug would exit with 1, which means bad configuration.
         trace = None if isinstance(error, MdclusterError) else error
-        log = logging.getLogger("mdcluster.daemon")
         log.critical("cannot start: %s", error, exc_info=trace)
         return exit_code(error)
 
@@ -324,6 +334,17 @@ def _park_io(args: argparse.Namespace) -> int:
     try:  # The default state directory could be the wrong one to lock, so bad settings end this.
         settings = load_settings(args.config or SETTINGS_FILE, required=True)
         park_until_daemon_runs(settings.paths.state_dir)
+    except MdclusterError as error:
+        return _report_error(error)
+    return 0
+
+
+def _protect_secrets(args: argparse.Namespace) -> int:
+    settings_file = Path(args.config or SETTINGS_FILE)
+    try:
+        settings = load_settings(settings_file, required=args.config is not None)
+        secrets = [*secret_files.node_secrets(settings, settings_file)]
+        secret_files.close_or_refuse(secrets, partial(print, "mdclusterd:", file=sys.stderr))
     except MdclusterError as error:
         return _report_error(error)
     return 0

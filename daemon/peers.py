@@ -45,7 +45,6 @@ class Peers:
         self._runtime = runtime
         self._view = view
         self._on_peer_up = on_peer_up
-        self._cluster_file = cluster_file
         self._listed_peers = peer_specs(cluster_file, me)
         self._departing_peers: dict[str, PeerSpec] = {}
         self._departure_timer: asyncio.TimerHandle | None = None
@@ -106,7 +105,6 @@ class Peers:
             refused=tuple(RefusalCount(reason, total, latest[reason]) for reason, total in counts),
             warnings=(
                 *status.warnings,
-                *keys.unencrypted_link_warnings(self._cluster_file),
                 *keys.key_change_warnings(self.mesh.roster),
                 *self.departure_warnings(),
             ),
@@ -120,7 +118,7 @@ class Peers:
         new = peer_specs(file, me)
         names = {spec.name for spec in new}
         self._departing_peers.update({x.name: x for x in self._listed_peers if x.name not in names})
-        self._cluster_file, self._listed_peers = file, new
+        self._listed_peers = new
         self._update_mesh()
         self._set_hello(dataclasses.replace(self._hello, voters_digest=file.voters_digest()))
 

@@ -15,6 +15,7 @@ def settings_after_reload(running: Settings, new: Settings) -> Settings:
         resync=new.resync,
         failover=new.failover,
         sites=new.sites,
+        network=new.network,
         quorum=new.quorum,
         timing=replace(new.timing, **at_start) if same_watchdog else running.timing,
         fence=_reloadable_fencing(running, new),

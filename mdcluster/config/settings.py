@@ -11,11 +11,12 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from mdcluster.config import fencing, metrics, quorum
+from mdcluster.config import fencing, metrics, network, quorum
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import ERRORS_MAX, ConfigProblem, InvalidValueError, SettingsError
 from mdcluster.config.fencing import AgentSettings, FenceSettings
 from mdcluster.config.metrics import MetricsSettings
+from mdcluster.config.network import NetworkSettings
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.config.sites import SITE_NAME, SITE_NAME_DESCRIPTION, SITES_MAX, SiteSettings
 from mdcluster.config.timing_repair import timing_errors
@@ -125,6 +126,7 @@ class Settings:
     metrics: MetricsSettings = field(default_factory=MetricsSettings)
     sites: SiteSettings = field(default_factory=SiteSettings)
     failover: FailoverSettings = field(default_factory=FailoverSettings)
+    network: NetworkSettings = field(default_factory=NetworkSettings)
 
 
 def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -> Settings:
@@ -339,6 +341,7 @@ _VALIDATORS: dict[str, _Validators] = {
     },
     "mdstat": {"bind": _path_or_none},
     "metrics": {"listen": metrics.parse_listen},
+    "network": {"private": network.parse_private},
     "control": {"read_group": _parse_group_name},
     "log": {
         "format": _choice_validator("text", "json"),
@@ -396,6 +399,7 @@ class _SettingsReader:
             mdstat=MdstatSettings(**values["mdstat"]),
             control=ControlSettings(**values["control"]),
             metrics=MetricsSettings(**values["metrics"]),
+            network=NetworkSettings(**values["network"]),
             log=LogSettings(**values["log"]),
             fence=FenceSettings(
                 **values["fence"], agent=self._agent_settings(values["fence.agent"])

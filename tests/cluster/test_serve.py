@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.daemon.secret_files import open_to_others, tls_secrets
 from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.tools.mdcadm import main
 from mdcluster.tools.serve.relay import Relay
@@ -120,6 +121,7 @@ def test_wrong_requests_and_the_dry_run_change_nothing(cluster, capsys, tmp_path
         (["typo", listen], 1, "typo"),
         (["shared", listen], 1, "--exclusive shared"),
         (["r", f"--listen=127.0.0.1:{cluster['a'].port}"], 1, "already in use"),
+        (["r", "--listen=192.0.2.1"], 2, "without --tls-creds"),
         (["r", listen, "--tls-creds="], 2, "tls-creds"),
         (["r", listen, f"--tls-creds={tmp_path}"], 1, "ca-cert.pem"),
     ):
@@ -171,6 +173,7 @@ def test_tls_admits_only_clients_with_credentials(cluster, tmp_path, make):
     with Server(cluster["b"], "r", f"--tls-creds={tmp_path}") as server:
         assert not works(other)
         assert works(tmp_path)
+        assert not open_to_others(tls_secrets(tmp_path))
         server.until("listening")
         assert not qemu_io(server, "read 0 4k")
     assert cluster.detail("r").running == ()

@@ -102,7 +102,7 @@ def test_scsi_cures_are_found_applied_and_kept(lab):
     assert report["done"] == len(report["steps"]) - 1
     assert "timeouts" not in {one["topic"] for one in report["doctor"]["advice"]}
     left = [(one["topic"], one["text"].count("/dev/")) for one in report["doctor"]["findings"]]
-    assert set(left) <= {("caches", 1), ("keys", 0)}  # The lab has no keys.
+    assert set(left) <= {("caches", 1)}
     assert guest.run(SETTINGS).lines == SAFE
     shell(guest, "dd if=/dev/urandom of=/dev/md_data bs=64k count=4 oflag=direct,sync")
     assert set(cluster.members().values()) == {"in_sync"}

@@ -62,6 +62,7 @@ def test_a_real_fence_agent_in_the_sandbox(lab: Lab) -> None:
     node.write_text("/etc/clusterips", f"{node.address} node1\n")
     node.write_text(
         "/etc/mdcluster.toml",
+        f"[network]\nprivate = ['{node.address}']\n"
         "[driver]\nkind = 'kernel'\n[fence.agent]\ncommand = '/usr/local/bin/fence_wrapped'\n"
         "nodes.node1.status_file = '/run/cluster/power'\n",
     )

@@ -99,6 +99,7 @@ def test_rolling_upgrade_under_a_mounted_array(lab):  # noqa: PLR0915
         load.progress()
         assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}, cluster.logs(200)
 
+    cluster.use_keys()
     for guest in lab.guests:
         cluster.configure(guest, timing=TIMING)
         start(guest.name, old[guest.name])
@@ -211,6 +212,7 @@ def until_gated(cluster, guests):
 
 def start_old_cluster(cluster, commit):
     """Start a release's daemons, with a degraded raid1 and a raid10 that resyncs slowly."""
+    cluster.use_keys()
     for guest in cluster.lab.guests:
         python = released.install(guest.machine.folder / f"{commit}-{uuid4()}", commit)
         cluster.command = [*python, "-m", "mdcluster.daemon.main"]

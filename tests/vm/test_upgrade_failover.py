@@ -82,6 +82,7 @@ def test_the_services_run_through_an_upgrade_and_then_move(package, tmp_path, la
     for guest in lab.guests:
         shell(guest, FIRST_INSTALL)
         guest.write_text("/etc/systemd/system/app.service", UNIT)
+    hosts.use_keys()
     hosts.install(host_files="")
     hosts.each("systemctl enable --now mdcluster-monitor")
     shell(owner, database.MAKE_FILE_SYSTEM + HAND_OVER)

@@ -8,10 +8,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from mdcluster.config.address import Address, AddressError, parse_address
+from mdcluster.config.network import export_without_tls
 from mdcluster.config.settings import SETTINGS_FILE, load_settings
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.client import Client
 from mdcluster.control.protocol import KEEPALIVE_S
+from mdcluster.daemon.secret_files import close_or_refuse, tls_secrets
 from mdcluster.errors import MdclusterError
 from mdcluster.host.sdnotify import SystemdNotifier
 from mdcluster.tools import queries
@@ -52,7 +54,11 @@ def run(command: Command, path: str, output: Output) -> int:
     address = _parse_listen_address(command.options.get("listen", ""))
     tls = _tls_options(command)
     config = command.options.get("config", SETTINGS_FILE)
-    wait_ms = load_settings(config, required=command.has("config")).policy.degraded_wait_ms
+    settings = load_settings(config, required=command.has("config"))
+    if not tls and not settings.network.is_private(address.host):
+        raise UsageError(export_without_tls(address.host))
+    if tls and not command.has("dry-run"):
+        close_or_refuse(tls_secrets(Path(command.options["tls-creds"])), output.info)
     with Client(path, silence_timeout_s=KEEPALIVE_S + 2, reconnect_timeout_s=0) as daemon:
         array = queries.detail(daemon, command.named_devices[0])
         check_servable(array, queries.status(daemon))
@@ -62,8 +68,6 @@ def run(command: Command, path: str, output: Output) -> int:
             with _lock(Path(path).parent, array):
                 listen(address).close()
                 qemu.check_can_start(tls)
-                if not tls:
-                    output.info(f"without --tls-creds, anyone who reaches {uri} can use the array")
                 if command.has("dry-run"):
                     report("dry_run", "would serve the array here; nothing was changed")
                     return 0
@@ -76,7 +80,7 @@ def run(command: Command, path: str, output: Output) -> int:
                         daemon,
                         address,
                         tls_options=tls,
-                        degraded_wait_ms=wait_ms,
+                        degraded_wait_ms=settings.policy.degraded_wait_ms,
                         report_status=report,
                     ).run()
         except OSError as error:

@@ -50,6 +50,8 @@ def _start_anew(made: BenchCluster, pythons: Mapping[str, Sequence[str]]) -> Non
     made.lab.each(lambda guest: made.stop(guest.name))
     made.lab.each(lambda guest: guest.run("rm -rf /var/lib/mdcluster/*"))
     made.forget_all()
+    made.use_keys()  # The older release does not know `[network]`.
+    made.lab.each(made.configure)
     for name, python in pythons.items():
         made.command = (*python, "-m", "mdcluster.daemon.main")
         made.start(name)

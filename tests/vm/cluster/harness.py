@@ -73,24 +73,37 @@ class VmCluster:
         self._policy = policy
         self._stop_line = f'stop = "{stop}"\n' if stop else ""
         self._spectators = set(spectators)
+        self.private = [guest.address for guest in lab.guests]  # `[network] private`
+        self._keys: dict[str, str] = {}
         self.daemons: dict[str, GuestProcess] = {}
         self._clients: dict[str, Client] = {}
 
     # --- daemons -----------------------------------------------------------------------------
 
+    def use_keys(self) -> None:
+        """Let `configure` write keys, instead of declaring the lab's network private."""
+        keys = self.lab.each(lambda guest: guest.run("mdclusterd --keygen", timeout_s=TIMEOUT_S))
+        self._keys = {x.name: key.out.strip() for x, key in zip(self.lab.guests, keys, strict=True)}
+        self.private = []
+
     def configure(self, guest: Guest, *, timing: Mapping[str, int] | None = None) -> None:
         """Write and sync the guest's `/etc/clusterips` and `/etc/mdcluster.toml`."""
-        lines = (f"{one.address} {one.name}{self._options(one.name)}\n" for one in self.lab.guests)
+        lines = (f"{self._line(one)}\n" for one in self.lab.guests)
+        network = f"[network]\nprivate = {self.private}\n" if self.private else ""
         spans_ms = {**TIMING, "watchdog_ms": self._watchdog_ms, **(timing or {})}
         spans = "".join(f"{name} = {ms}\n" for name, ms in spans_ms.items())
         guest.write_text("/etc/clusterips", "".join(lines))
         guest.write_text(
             "/etc/mdcluster.toml",
-            f'[driver]\nkind = "kernel"\n{self.driver}'
+            f'{network}[driver]\nkind = "kernel"\n{self.driver}'
             f'[timing]\n{spans}[policy]\nlocal_fault = "{self._policy}"\n{self._stop_line}'
             f'[log]\nformat = "json"\n{self._settings}{self._fencing()}',
         )
         guest.run("sync")
+
+    def _line(self, guest: Guest) -> str:
+        key = f" {self._keys[guest.name]}" if self._keys else ""
+        return f"{guest.address} {guest.name}{self._options(guest.name)}{key}"
 
     def _options(self, name: str) -> str:
         return " spectator" * (name in self._spectators)

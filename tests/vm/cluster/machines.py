@@ -148,10 +148,6 @@ class Hypervisors(InstalledCluster):
     def __init__(self, lab):
         super().__init__(lab)
         self.recorder = counter.Recorder({host.name: host.machine.console for host in lab.guests})
-        self._keys = {}
-
-    def _options(self, name):
-        return f" {self._keys[name]}"
 
     def install(self):
         self.install_hosts()
@@ -163,7 +159,7 @@ class Hypervisors(InstalledCluster):
 
     def install_hosts(self):
         install_libvirt(self.lab)
-        self._keys = dict(self.lab.each(self._make_key))
+        self.use_keys()
         super().install()
 
     def start_guests(self, host):
@@ -182,9 +178,6 @@ class Hypervisors(InstalledCluster):
         """Return db's variables, and the certificate in its TPM. Blank ones would differ."""
         certificate = host.run(f"grep -aoh -m1 'certificate [0-9a-f-]\\{{36\\}}' {TPM_STATE}").out
         return host.read_bytes(VARIABLES), certificate
-
-    def _make_key(self, host):
-        return host.name, host.run("mdclusterd --keygen", timeout_s=120).out.strip()
 
     def until_counting(self, host, names=NAMES):
         """Wait until each guest has acknowledged three more writes on this host."""

@@ -90,6 +90,7 @@ class GuestNodes(Nodes):
         for name in STRETCHED if self._is_emulated else ():
             timing[f"{name}_ms"] = getattr(Timing(), f"{name}_ms") * EMULATION_STRETCH
         lines = [
+            f"[network]\nprivate = {[guest.address for guest in self._guests.values()]}",
             f"[driver]\nkind = 'kernel'\nmembers = ['{self.images}/*']\n{self._settings}[timing]",
             *(f"{name} = {value}" for name, value in timing.items()),
             f"[fence.agent]\ncommand = '{FENCE_AGENT}'\nsettle_ms = 0",

@@ -1,0 +1,32 @@
+"""The daemon's refusal to start with links that admit anyone, or with readable secrets.
+
+The refusal must not cause an outage. A host whose daemon stays away is fenced if it runs an array,
+and its missing vote can stop the arrays of other hosts. So a node that is in service starts anyway,
+and the log, the doctor and `--check` report the fault.
+"""
+
+from pathlib import Path
+
+from mdcluster.config.clusterips import ClusterFile
+from mdcluster.config.errors import ConfigError
+from mdcluster.config.keystore import newest_public_key
+from mdcluster.config.settings import Settings
+from mdcluster.core.model.cluster import array_states
+from mdcluster.daemon import secret_files
+from mdcluster.daemon.checks.open_ports import keyless_links
+from mdcluster.md.kernel.array import METADATA_TYPE
+from mdcluster.md.kernel.linux.sysfs import external_arrays
+from mdcluster.runtime.journal.store import read_entries
+
+
+def refuse_open_access(settings: Settings, settings_file: Path, file: ClusterFile) -> None:
+    """Raise ConfigError if the daemon must not start. This changes nothing."""
+    keyless = [finding.text for finding in keyless_links(settings, file)]
+    readable = [*secret_files.exposures(secret_files.node_secrets(settings, settings_file))]
+    if not (keyless or readable) or external_arrays(METADATA_TYPE):
+        return
+    state_dir = settings.paths.state_dir
+    is_in_service = any(state.running for state in array_states(read_entries(state_dir)))
+    # A node with a key has lost it from clusterips. That is no state that it has run with.
+    if not is_in_service or (keyless and newest_public_key(state_dir)):
+        raise ConfigError("\n".join((*keyless, *readable)))
