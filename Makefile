@@ -9,6 +9,7 @@ VM_RESULTS ?= .vm-results.jsonl
 JOBS   ?= $(shell nproc)
 PREFIX ?= /opt/mdcluster
 SETTINGS := /etc/mdcluster.toml
+STAGE  := build/stage
 
 COMMANDS := mdclusterd mdcadm mdcinspect
 HOST_FILES := $(PYTHON) -B -m mdcluster.hostfiles --root '$(DESTDIR)/'
@@ -33,7 +34,7 @@ HELP_TOPICS := \
 	'Random walks: walk copy-walk pairs kernel-walk kernel-pairs' \
 	'Guests with real kernels: vm-core vm vm-smoke vm-fixed vm-soak lab' \
 	'Figures and pictures: bench vm-bench plot screenshot' \
-	'Installation: deb install install-host uninstall' \
+	'Installation: deb upgrade-check install install-host uninstall' \
 	'Tools for the tests: tools extended-tools vm-tools'
 
 help: ## this list
@@ -316,13 +317,20 @@ test-debian: extended-tools deb-libraries $(READY) ## unit and cluster tests wit
 	ln -sf $(addprefix $(DIST_PACKAGES)/,$(DEBIAN_MODULES) decorator.py) $(VENV)/debian/
 	PYTHONPATH=$(abspath $(VENV)/debian) $(BIN)/pytest -q $(SPREAD) -m 'not soak' $(or $(TESTS),tests/unit tests/cluster)
 
-install: ## on this host, as root: the package in PREFIX, its commands, what install-host has (see docs/guide/INSTALL.md)
-	@$(PYTHON) -I mdcluster/upgrade_check.py --config '$(SETTINGS)' --installed '$(INSTALLED)'
+.PHONY: upgrade-check
+upgrade-check: ## as root: list the cures that this host needs before install; it changes only build/
+	rm -rf build
+	$(PYTHON) -m venv $(STAGE)
+	$(STAGE)/bin/pip install --disable-pip-version-check --quiet .
+	@$(STAGE)/bin/python -I -m mdcluster.upgrade_check --config '$(SETTINGS)' --installed '$(INSTALLED)'
+
+install: upgrade-check ## on this host, as root: the package in PREFIX, its commands, what install-host has (see docs/guide/INSTALL.md)
 	rm -rf build
 	$(PYTHON) -m venv $(PREFIX)
 	$(PREFIX)/bin/pip install --disable-pip-version-check --quiet .
 	ln -sf $(addprefix $(PREFIX)/bin/,$(COMMANDS)) /usr/local/bin/
 	$(MAKE) install-host
+	-$(PREFIX)/bin/mdclusterd --protect-secrets
 
 install-host: ## the unit and the udev rules of this host, as root (see docs/guide/INSTALL.md)
 	$(HOST_FILES) --python $(PREFIX)/bin/python install

@@ -1,4 +1,8 @@
-"""Refuse an installation after which this host's daemon could not join the other daemons.
+"""The check that precedes an installation. It lists every cure that the upgrade needs.
+
+`make install` and the Debian package run it from a temporary copy of the new version, before they
+replace a file. It changes nothing. It refuses the dangers of `mdclusterd --check`, a configuration
+that the new daemon would reject, and a feature level at which that daemon could not join.
 
 A daemon whose stored feature level is below the floor meshes only with its own release. Restarted
 alone, it would be cut off, and the other nodes would fence its host. So this release may be
@@ -10,9 +14,6 @@ installed only if one of these holds:
 
 The daemon is asked for the level. If it does not answer, the journal's format stands in for it.
 The two are equal unless a daemon has written the journal while its cluster was below its floor.
-
-`make install` and the Debian package run this file before they replace anything. It therefore
-imports only the standard library, and repeats a few constants of other modules.
 """
 
 import argparse
@@ -22,51 +23,60 @@ import re
 import socket
 import sys
 import tomllib
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+
+from mdcluster.config.clusterips import CLUSTER_FILE, find_own_line, load_cluster_file
+from mdcluster.config.errors import ConfigError, SettingsError
+from mdcluster.config.localhost import local_hosts
+from mdcluster.config.settings import SETTINGS_FILE, Paths, load_settings, parse_settings
+from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL
+from mdcluster.daemon.checks.dangers import find_dangers
+from mdcluster.md.kernel.array import METADATA_TYPE
+from mdcluster.md.kernel.linux.sysfs import SYS, external_arrays
+from mdcluster.runtime.journal.store import JOURNAL
+from mdcluster.version import VERSION
 
 PREVIOUS_RELEASE: Final = "0.9"
-FLOOR_LEVEL: Final = 9
-SETTINGS_FILE: Final = Path("/etc/mdcluster.toml")
-STATE_DIR: Final = Path("/var/lib/mdcluster")
-RUN_DIR: Final = Path("/run/mdcluster")
 ANSWER_TIMEOUT_S: Final = 3.0
 OVERRIDE_ENV: Final = "MDCLUSTER_FORCE_UPGRADE"
 
-REFUSAL: Final = """\
-mdcluster: cannot upgrade: {running}, and {level}.
-  This version joins running daemons only from feature level {floor}. After a restart, this node
-  would be cut off, and the other nodes would fence its host. Nothing was changed.
-  Either upgrade step by step, while the arrays keep running:
-    1. Upgrade each node to mdcluster {previous}, without [policy] feature_level_max.
-    2. Wait until all nodes are connected, and this command shows level {floor}:
-         mdcadm --cluster
-    3. Install this version.
-  Or stop all daemons once:
-    1. On every host, unmount the arrays. Then run on every host:
-         systemctl stop mdclusterd
-    2. Install this version on every host, and only then start the daemons.
-  docs/guide/UPGRADE.md has the details. {override}=1 skips this check."""
+TOO_OLD: Final = """\
+{running}, and {level}.
+This version joins running daemons only from feature level {floor}. After a restart, this node
+would be cut off, and the other nodes would fence its host.
+Either upgrade step by step, while the arrays keep running:
+  a. Upgrade each node to mdcluster {previous}, without [policy] feature_level_max.
+  b. Wait until all nodes are connected, and this command shows level {floor}:
+       mdcadm --cluster
+  c. Install this version.
+Or stop all daemons once:
+  a. On every host, unmount the arrays. Then run on every host:
+       systemctl stop mdclusterd
+  b. Install this version on every host, and only then start the daemons.
+{override}=1 skips this one check."""
 
 
-def configured_path(settings_file: Path, name: str, default: Path) -> Path:
+def configured_path(settings_file: Path, name: str) -> Path:
+    """Read one of `[paths]`, even from settings that this version rejects."""
     try:
         return Path(tomllib.loads(settings_file.read_text("utf-8-sig"))["paths"][name])
     except (OSError, ValueError, LookupError, TypeError):
-        return default
+        return Path(getattr(Paths(), name))
 
 
-def reported_level(run_dir: Path) -> int | None:
-    """Return the feature level in the daemon's status, or None if there is no such answer."""
+def daemon_status(run_dir: Path) -> dict[str, Any]:
+    """Return the status of a daemon of any release, or {} if there is no answer."""
     try:
         with socket.socket(socket.AF_UNIX) as daemon, daemon.makefile("rb") as replies:
             daemon.settimeout(ANSWER_TIMEOUT_S)
             daemon.connect(str(run_dir / "control.sock"))
             daemon.sendall(b'{"id": 1, "verb": "status", "args": {}}\n')
-            return int(json.loads(replies.readline())["data"]["feature_level"])
-    except (OSError, ValueError, LookupError, TypeError):  # 0.2 reports no level.
-        return None
+            return dict(json.loads(replies.readline())["data"])
+    except (OSError, ValueError, LookupError, TypeError):
+        return {}
 
 
 def journal_format(journal: Path) -> int | None:
@@ -88,56 +98,84 @@ def has_daemon(state_dir: Path) -> bool:
     return False
 
 
-def kernel_arrays(sys_block: Path) -> list[str]:
-    found = []
-    for file in sorted(sys_block.glob("md*/md/metadata_version")):
-        with suppress(OSError):
-            if file.read_text().strip() == "external:mdcluster":
-                found.append(file.parents[1].name)
-    return found
-
-
 def _series(version: str) -> list[int]:
     return [int(number) for number in re.findall("[0-9]+", version)[:2]]
 
 
-def refusal(settings: Path, installed: str, sys_block: Path = Path("/sys/block")) -> str | None:
-    """Return the message that refuses an installation over the version `installed`, if any."""
-    state_dir = configured_path(settings, "state_dir", STATE_DIR)
-    journal = state_dir / "journal"
-    # Without a journal this is no node. A chroot on a node also sees that node's arrays.
-    if _series(installed) > _series(PREVIOUS_RELEASE) or not os.path.lexists(journal):
+def level_refusal(state_dir: Path, reported_level: int | None, sys_root: Path = SYS) -> str | None:
+    """Return the message that refuses an upgrade from too low a feature level, if any."""
+    journal = state_dir / JOURNAL
+    level = reported_level or journal_format(journal)
+    if level is not None and level >= FLOOR_FEATURE_LEVEL:
         return None
-    reported = reported_level(configured_path(settings, "run_dir", RUN_DIR))
-    level = reported or journal_format(journal)
-    if level is not None and level >= FLOOR_LEVEL:
-        return None
-    if reported or has_daemon(state_dir):
+    if reported_level or has_daemon(state_dir):
         running = "mdclusterd is running"
-    elif arrays := kernel_arrays(sys_block):
-        running = f"this host still runs {', '.join(arrays)}"
+    elif arrays := external_arrays(METADATA_TYPE, sys_root):
+        running = f"this host still runs {', '.join(array.name for array in arrays)}"
     else:
         return None
-    return REFUSAL.format(
+    return TOO_OLD.format(
         running=running,
         level=f"the cluster is at feature level {level}" if level else f"{journal} is unreadable",
-        floor=FLOOR_LEVEL,
+        floor=FLOOR_FEATURE_LEVEL,
         previous=PREVIOUS_RELEASE,
         override=OVERRIDE_ENV,
     )
 
 
-def main() -> int:
+def configuration_cures(settings_file: Path, clusterips: Path, name: str | None) -> Iterator[str]:
+    try:
+        try:
+            settings = load_settings(settings_file)
+        except SettingsError as error:  # A withdrawn setting must not hide the other cures.
+            yield from map(str, error.errors)
+            rejected = {problem.line for problem in error.errors}
+            lines = enumerate(settings_file.read_bytes().split(b"\n"), start=1)
+            kept = (b"" if number in rejected else line for number, line in lines)
+            settings = parse_settings(b"\n".join(kept), str(settings_file))
+        file = load_cluster_file(clusterips)
+        hosts = [address.host for node in file.nodes for address in node.addresses]
+        own_node = find_own_line(file, name, () if name else local_hosts(hosts))
+    except (ConfigError, OSError) as error:
+        yield f"the other checks need a valid configuration: {error}"
+    else:
+        yield from (
+            x.text for x in find_dangers(settings, settings_file, file, clusterips, own_node)
+        )
+
+
+def needed_cures(settings_file: Path, clusterips: Path, name: str, installed: str) -> Iterator[str]:
+    """Yield all that stops an installation over the version `installed`."""
+    state_dir = configured_path(settings_file, "state_dir")
+    # Without a journal this is no node. A reinstallation changes nothing, and may be a repair.
+    if installed == VERSION or not os.path.lexists(state_dir / JOURNAL):
+        return
+    status = daemon_status(configured_path(settings_file, "run_dir"))
+    may_cut_off = _series(installed) <= _series(PREVIOUS_RELEASE)
+    if may_cut_off and os.environ.get(OVERRIDE_ENV) != "1":
+        yield from filter(None, [level_refusal(state_dir, status.get("feature_level"))])
+    if os.path.lexists(clusterips):  # Without that file, no daemon starts here any more.
+        yield from configuration_cures(settings_file, clusterips, name or status.get("node"))
+
+
+def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description="Check that this host may be upgraded now.")
-    parser.add_argument("--config", type=Path, default=SETTINGS_FILE, help="the daemon's settings")
-    parser.add_argument("--installed", default="", help="the version that would be replaced")
-    args = parser.parse_args()
-    if os.environ.get(OVERRIDE_ENV) == "1":
-        return 0
-    if message := refusal(args.config, args.installed):
-        print(message, file=sys.stderr)
-        return 1
-    return 0
+    add = parser.add_argument
+    add("--config", type=Path, default=SETTINGS_FILE, help="the daemon's settings")
+    add("--clusterips", type=Path, default=CLUSTER_FILE, help="the daemon's node list")
+    add("--name", default="", help="this node's name (default: ask the daemon, or use the address)")
+    add("--installed", default="", help="the version that would be replaced")
+    add("--json", action="store_true", help="print the cures as a JSON array")
+    args = parser.parse_args(argv)
+    cures = [*needed_cures(args.config, args.clusterips, args.name, args.installed)]
+    if args.json:
+        print(json.dumps(cures))
+    elif cures:
+        rows = (f"  {n}. " + text.replace("\n", "\n     ") for n, text in enumerate(cures, start=1))
+        head = f"mdcluster: cannot upgrade to {VERSION} until you have cured the following:"
+        tail = "Nothing was changed. Check the other hosts too; see docs/guide/UPGRADE.md."
+        print(head, *rows, tail, sep="\n", file=sys.stderr)
+    return 1 if cures else 0
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from mdcluster import upgrade_check
+from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL
 from tests import released
 from tests.cluster.support.mixed_releases import CURRENT_PYTHON, MixedCluster
 from tests.timings import TIMEOUT_S
@@ -14,8 +15,8 @@ pytestmark = pytest.mark.cluster
 
 
 def refusal(daemon):
-    """Run the check as the package does, without mdcluster on its path. Return its message."""
-    command = [sys.executable, "-I", "-S", upgrade_check.__file__, f"--config={daemon.config}"]
+    command = [sys.executable, "-m", upgrade_check.__name__, f"--config={daemon.config}"]
+    command += [f"--clusterips={daemon.clusterips}", f"--name={daemon.name}"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert done.returncode == bool(done.stderr)
     return done.stderr
@@ -36,7 +37,7 @@ def test_only_the_previous_release_may_be_replaced_while_it_runs(tmp_path, commi
         cluster.clusterips.write_text(cluster.clusterips.read_text().replace(" b", " b spectator"))
         cluster.start_release(released.install(tmp_path / "old", commit))
         until_stored(cluster, level)
-        assert upgrade_check.reported_level(node.socket.parent) == (level if level > 2 else None)
+        assert upgrade_check.daemon_status(node.socket.parent).get("feature_level", 2) == level
         messages = [refusal(node), refusal(spectator)]
         node.freeze()
         for message in (*messages, refusal(node)):
@@ -62,8 +63,68 @@ def test_step_by_step_it_is_refused_until_the_last_node_has_the_previous_release
         for name in "abc":
             assert all(map(refusal, cluster.live_daemons))
             upgrade(name, pythons[previous])
-        until_stored(cluster, upgrade_check.FLOOR_LEVEL)
+        until_stored(cluster, FLOOR_FEATURE_LEVEL)
         for name in "abc":
             assert not refusal(cluster[name])
             upgrade(name, CURRENT_PYTHON)
         cluster.assert_undisturbed()
+
+
+@pytest.mark.soak
+def test_keys_are_switched_on_in_the_previous_release_under_a_failover(tmp_path):
+    old, program = released.install(tmp_path / "old", released.PREVIOUS), tmp_path / "program"
+    program.write_text(f"#!/bin/sh\necho ran >>{tmp_path}/runs\n")
+    program.chmod(0o755)
+    settings = f"[failover]\nstart_program = '{program}'\nstop_program = '{program}'\n"
+    with MixedCluster(tmp_path, settings=settings, default_timings=True) as cluster:
+
+        def is_encrypted(daemon):
+            peers = (node for node in daemon.status().nodes if node.name != daemon.name)
+            return all(x.links and all(y.key and y.rtt_us for y in x.links) for x in peers)
+
+        cluster.start_release(old)
+        members = (str(cluster.image(f"m{leg}", 13)) for leg in range(2))
+        cluster.mdcadm(old, "a", "-CR", "r", "-l1", "-n2", "--exclusive", *members)
+        cluster.mdcadm(old, "a", "--failover", "r", "--unit=db")
+        term, runs = cluster.writer().status().term, (tmp_path / "runs").read_text()
+        for name, daemon in cluster.daemons.items():
+            word = subprocess.check_output(daemon.command("--keygen"), text=True, timeout=TIMEOUT_S)
+            cluster.keys[name] = [word.strip().removeprefix("key=")]
+        cluster.write_clusterips()
+        for name in cluster.daemons:
+            cluster.mdcadm(old, name, "--reload")
+        cluster.until(lambda: all(map(is_encrypted, cluster.live_daemons)), "links are encrypted")
+        failover = cluster.detail("r").failover
+        assert (failover.state, failover.owner) == ("running", "a")
+        assert (cluster.writer().status().term, (tmp_path / "runs").read_text()) == (term, runs)
+        cluster.assert_undisturbed()
+
+
+@pytest.mark.soak
+def test_the_package_runs_its_own_check_before_it_is_unpacked(tmp_path):
+    """Only the script runs, in a mount namespace with an `/etc` of its own."""
+    subprocess.run([released.ROOT / "debian/build-package", tmp_path], check=True)
+    subprocess.run(["dpkg-deb", "--control", *tmp_path.glob("*.deb"), tmp_path / "deb"], check=True)
+    (export := tmp_path / "etc/mdcluster/serve/data.conf").parent.mkdir(parents=True)
+    (stage := tmp_path / "stage").mkdir()
+
+    def preinst():
+        line = "mount --bind etc /etc && TMPDIR=$PWD/stage deb/preinst upgrade 0.9.0"
+        options = {"cwd": tmp_path, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
+        done = subprocess.run(["unshare", "-rm", "sh", "-c", line], check=False, **options)
+        assert done.returncode == bool(done.stderr) and not list(stage.iterdir()), done.stderr
+        return done.stderr
+
+    assert not preinst()
+    with MixedCluster(tmp_path, 1, default_timings=True) as cluster:
+        cluster.start_release(released.install(tmp_path / "old", released.PREVIOUS))
+        until_stored(cluster, FLOOR_FEATURE_LEVEL)
+        (tmp_path / "etc/mdcluster.toml").write_text(cluster["a"].config.read_text())
+        (tmp_path / "etc/clusterips").write_text("192.0.2.1 a\n")
+        export.write_text("LISTEN=192.0.2.1\n")
+        said = preinst()
+        assert "clusterips has no keys" in said and "data.conf: without --tls-creds" in said
+        export.unlink()
+        cluster.use_keys()
+        (tmp_path / "etc/clusterips").write_text(f"192.0.2.1 a key={cluster.keys['a'][0]}\n")
+        assert not preinst()

@@ -32,7 +32,7 @@ TIMING = {
     **{f"{name}_deadline_ms": 130000 for name in ("apply", "prepare", "probe", "hold")},
 }
 MEMBERS = {"files": ("d3", "d4"), "data": ("d1", "d2")}
-CHECK = "python -I mdcluster/upgrade_check.py"
+CHECK = "python -m mdcluster.upgrade_check"
 FILES = """
 n=0; while [ ! -e /run/enough ]; do
   n=$((n + 1)); seq $n 500 | dd of=/mnt/$n conv=fsync status=none || exit 1

@@ -1,20 +1,24 @@
 """The check that precedes an installation. `tests/cluster/` runs it beside real old daemons."""
 
+import json
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from mdcluster import upgrade_check
-from mdcluster.config import settings
 from mdcluster.config.identity import StateLock
-from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL
-from mdcluster.upgrade_check import FLOOR_LEVEL, OVERRIDE_ENV, PREVIOUS_RELEASE, refusal
+from mdcluster.config.settings import Paths
+from mdcluster.control.checkup import Topic, errors
+from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL as FLOOR
+from mdcluster.daemon.checks import dangers
+from mdcluster.upgrade_check import OVERRIDE_ENV, PREVIOUS_RELEASE, level_refusal, needed_cures
 from mdcluster.version import VERSION
 from tests import released
 from tests.unit.limits import LIMIT_S
 
-OLD = f"mdcjrnl{FLOOR_LEVEL - 1} 0.8.0\n"
+OLD = f"mdcjrnl{FLOOR - 1} 0.8.0\n"
 
 
 @pytest.fixture
@@ -32,71 +36,92 @@ def daemon(state):
     lock.release()
 
 
-def add_array(sys_block, name, metadata):
-    (folder := sys_block / name / "md").mkdir(parents=True)
+def cures(folder, installed=""):
+    return [*needed_cures(folder / "settings", folder / "clusterips", "a", installed)]
+
+
+def add_array(sys_root, name, metadata):
+    (folder := sys_root / "block" / name / "md").mkdir(parents=True)
     (folder / "metadata_version").write_text(f"{metadata}\n")
 
 
-def test_its_constants_are_those_of_this_release():
+def test_its_previous_release_is_that_of_the_floor():
     version, level = released.RELEASES[released.PREVIOUS]
-    assert (version.rpartition(".")[0], level) == (PREVIOUS_RELEASE, FLOOR_LEVEL)
-    paths = settings.parse_settings("").paths
-    assert Path(settings.SETTINGS_FILE) == upgrade_check.SETTINGS_FILE
-    assert (paths.state_dir, paths.run_dir) == (upgrade_check.STATE_DIR, upgrade_check.RUN_DIR)
-    assert FLOOR_LEVEL == FLOOR_FEATURE_LEVEL
+    assert (version.rpartition(".")[0], level) == (PREVIOUS_RELEASE, FLOOR)
 
 
-def test_the_daemons_answer_goes_before_the_journals_format(tmp_path, state, monkeypatch):
-    (state / "journal").write_text(f"mdcjrnl{FLOOR_LEVEL} {VERSION}\n")
-    monkeypatch.setattr(upgrade_check, "reported_level", lambda _: 5)
-    assert "is at feature level 5" in refusal(tmp_path / "settings", "", tmp_path)
+def test_the_daemons_answer_goes_before_the_journals_format(state):
+    (state / "journal").write_text(f"mdcjrnl{FLOOR} {VERSION}\n")
+    assert "is at feature level 5" in level_refusal(state, 5)
 
 
 @pytest.mark.usefixtures("daemon")
 @pytest.mark.parametrize(
     ("header", "installed", "cause"),
     [
-        (OLD, "", f"feature level {FLOOR_LEVEL - 1}"),
-        (OLD, "0.2.0.dev0", f"feature level {FLOOR_LEVEL - 1}"),
-        (OLD, f"{PREVIOUS_RELEASE}.1", f"feature level {FLOOR_LEVEL - 1}"),
+        (OLD, "", f"feature level {FLOOR - 1}"),
+        (OLD, "0.2.0.dev0", f"feature level {FLOOR - 1}"),
+        (OLD, f"{PREVIOUS_RELEASE}.1", f"feature level {FLOOR - 1}"),
         ("\0" * 32, "", "journal is unreadable"),
         (OLD, VERSION, None),
-        (f"mdcjrnl{FLOOR_LEVEL} 0.9.0\n", "", None),
-        (f"mdcjrnl{FLOOR_LEVEL + 1} 1.0.0\n", "", None),
+        (f"mdcjrnl{FLOOR} 0.9.0\n", "", None),
+        (f"mdcjrnl{FLOOR + 1} 1.0.0\n", "", None),
     ],
 )
 def test_under_a_running_daemon(tmp_path, state, header, installed, cause):
     (state / "journal").write_text(header)
-    message = refusal(tmp_path / "settings", installed, tmp_path)
-    assert cause in message.splitlines()[0] if cause else message is None
+    found = cures(tmp_path, installed)
+    assert [cause in text.splitlines()[0] for text in found] == [True] if cause else not found
 
 
 def test_without_a_daemon_only_the_clusters_arrays_count(tmp_path, state):
     StateLock.acquire(state).release()  # The file keeps the ID of a live process, as after reuse.
     add_array(tmp_path, "md0", "1.2")
-    assert refusal(tmp_path / "settings", "", tmp_path) is None
+    assert level_refusal(state, None, tmp_path) is None
     add_array(tmp_path, "md_data", "external:mdcluster")
-    assert "this host still runs md_data," in refusal(tmp_path / "settings", "", tmp_path)
+    assert "this host still runs md_data," in level_refusal(state, None, tmp_path)
+
+
+@pytest.mark.usefixtures("daemon")
+def test_all_cures_are_listed_at_once_and_only_the_level_can_be_skipped(
+    tmp_path, state, monkeypatch, capsys
+):
+    monkeypatch.setattr(dangers, "read_entries", lambda _: [])
+    monkeypatch.setattr(dangers, "CHECKS", [lambda _: errors(Topic.HOST, "first", "second")])
+    with (tmp_path / "settings").open("a") as file:
+        file.write("[driver]\nwithdrawn = true\n")
+    (tmp_path / "clusterips").write_text("127.0.0.1 a\n")
+    files = [f"--config={tmp_path}/settings", f"--clusterips={tmp_path}/clusterips"]
+    assert upgrade_check.main(files) == 1
+    said = capsys.readouterr().err
+    for text in ("1. mdclusterd is running", "key 'withdrawn'", "3. first", "4. second"):
+        assert text in said
+    monkeypatch.setenv(OVERRIDE_ENV, "1")
+    assert upgrade_check.main([*files, "--json"]) == 1
+    assert json.loads(capsys.readouterr().out)[1:] == ["first", "second"]
+
+    (tmp_path / "clusterips").write_text("127.0.0.1 b\n")
+    assert "the other checks need a valid configuration" in cures(tmp_path)[-1]
+    assert not cures(tmp_path, VERSION)
     (state / "journal").unlink()
-    assert refusal(tmp_path / "settings", "", tmp_path) is None
+    assert not cures(tmp_path)
 
 
 @pytest.mark.parametrize("text", ["", "[paths", "paths = 1", "[paths]\nstate_dir = 1"])
 def test_settings_without_a_usable_state_directory_give_the_default(tmp_path, text):
     (tmp_path / "settings").write_text(text)
-    assert upgrade_check.configured_path(tmp_path / "settings", "state_dir", tmp_path) == tmp_path
+    assert upgrade_check.configured_path(tmp_path / "settings", "state_dir") == Paths().state_dir
 
 
 @pytest.mark.usefixtures("daemon")
-@pytest.mark.parametrize(
-    ("installed", "override", "is_refused"),
-    [("0.8.0", "", True), ("0.8.0", "1", False), (VERSION, "", False)],
-)
-def test_make_install_asks_before_it_changes_anything(tmp_path, installed, override, is_refused):
+@pytest.mark.parametrize(("installed", "is_refused"), [("0.8.0", True), (VERSION, False)])
+def test_make_install_asks_before_it_changes_anything(tmp_path, installed, is_refused):
     (tmp_path / f"lib/python3.11/site-packages/mdcluster-{installed}.dist-info").mkdir(parents=True)
-    words = f"PREFIX={tmp_path}", f"SETTINGS={tmp_path}/settings"
+    stage = Path(sys.executable).parents[1]
+    words = f"PREFIX={tmp_path}", f"SETTINGS={tmp_path}/settings", f"STAGE={stage}"
     options = {"cwd": released.ROOT, "capture_output": True, "text": True, "timeout": LIMIT_S}
     steps = subprocess.run(["make", "-sn", "install", *words], check=True, **options).stdout
-    first = f"{OVERRIDE_ENV}={override} {steps.splitlines()[0]}"
-    done = subprocess.run(["sh", "-c", first], check=False, **options)
+    first_on_host = next(step for step in steps.splitlines() if str(tmp_path) in step)
+    assert upgrade_check.__name__ in first_on_host
+    done = subprocess.run(["sh", "-c", first_on_host], check=False, **options)
     assert (done.returncode, "cannot upgrade" in done.stderr) == (is_refused, is_refused)
