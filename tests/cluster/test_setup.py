@@ -22,7 +22,9 @@ def hosts(tmp_path):
 
 
 def setup_words(hosts):
-    agent = f"--fence-agent={hosts.base}/bin/fence_process,password=$(swordfish)"
+    (password := hosts.base / "password").touch(0o600)
+    password.write_text("$(swordfish)\n")
+    agent = f"--fence-agent={hosts.base}/bin/fence_process,password=@{password}"
     witness = f"--witness={hosts.image('quorum', 256)}"
     return ["--setup", hosts.spec("a"), hosts.spec("b"), agent, witness, "--name=prod"]
 

@@ -3,10 +3,15 @@
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Final
 
 from mdcluster.config.clusterips import NODES_MAX, did_you_mean
+from mdcluster.config.settings import FILE_BYTES_MAX
 from mdcluster.config.short_timings import STORAGE_TIMINGS
+from mdcluster.daemon.secret_files import exposures
+from mdcluster.fence.checks import SECRET_OPTION_PATTERN
+from mdcluster.host.files import read_bounded
 from mdcluster.tools.cli.values import UsageError
 
 AGENTS_DIR: Final = "/usr/sbin"
@@ -47,7 +52,7 @@ def _parse_host(word: str) -> HostSpec:
     for option in options:
         key, _, value = option.partition("=")
         if key.startswith("fence.") and value:
-            spec.fence[key.removeprefix("fence.")] = _BOOLEANS.get(value, value)
+            spec.fence[key.removeprefix("fence.")] = _fence_option(key, value)
         elif option not in _FLAGS and not (
             key in _OPTIONS_WITH_VALUE and re.fullmatch(r"[^\s#]+", value)
         ):
@@ -83,9 +88,31 @@ def requested_settings(given: Mapping[str, str]) -> TomlTable:
         command, *words = given["fence-agent"].split(",")
         agent: TomlTable = {"command": command if "/" in command else f"{AGENTS_DIR}/{command}"}
         if pairs := _parse_key_values("--fence-agent", words, "AGENT,KEY=VALUE"):
-            agent["options"] = {key: _BOOLEANS.get(value, value) for key, value in pairs}
+            agent["options"] = {key: _fence_option(key, value) for key, value in pairs}
         table["fence"] = {"agent": agent}
     return table
+
+
+def _fence_option(key: str, value: str) -> str | bool:
+    """Return an option's value. A secret is read from the file that `@FILE` names."""
+    if not SECRET_OPTION_PATTERN.search(key):
+        return _BOOLEANS.get(value, value)
+    if not value.startswith("@"):
+        raise UsageError(
+            f"other users can read a command's arguments, so change this {key}; put the new one "
+            f"into a file with the mode 600, and write {key}=@FILE"
+        )
+    file = Path(value[1:])
+    try:
+        secret = read_bounded(file, FILE_BYTES_MAX).decode().rstrip("\r\n")
+    except (OSError, ValueError) as error:  # Its text could quote a password that begins with @.
+        why = error.strerror if isinstance(error, OSError) else "it is not UTF-8 text"
+        raise UsageError(f"cannot read the file after {key}=@: {why}") from None
+    if exposure := next(exposures([file]), None):
+        raise UsageError(exposure)
+    if not secret:
+        raise UsageError(f"{file} is empty; put the {key} into it")
+    return secret
 
 
 def _parse_key_values(option: str, words: Sequence[str], form: str) -> list[tuple[str, str]]:

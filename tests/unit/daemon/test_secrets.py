@@ -8,6 +8,8 @@ from mdcluster.control.provision import CommandResult, ConfigFile
 from mdcluster.daemon import host_changes
 from mdcluster.daemon.checks import bundle
 from mdcluster.daemon.provision.host import LocalHost
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.setup.request import parse_hosts, requested_settings
 
 SECRET = "[fence.agent]\ncommand = '/x'\noptions = { password = 'swordfish' }\n"
 PLAIN = "[cluster]\nname = 'prod'\n"
@@ -42,6 +44,31 @@ def test_settings_that_need_no_change_are_closed_too(tmp_path, monkeypatch):
     monkeypatch.setattr(host_changes, "run", lambda _: CommandResult(0, "", ""))
     host_with(tmp_path, SECRET, 0o644).check()
     assert modes(tmp_path) == [0o600]
+
+
+@pytest.mark.parametrize(
+    "parse",
+    [
+        lambda value: requested_settings({"fence-agent": f"fence_x,ip=a,password={value}"}),
+        lambda value: parse_hosts([f"a,fence.snmp_priv_passwd={value}"]),
+    ],
+)
+def test_set_up_takes_a_password_only_from_a_private_file(tmp_path, parse):
+    def refusal(value):
+        with pytest.raises(UsageError) as raised:
+            parse(value)
+        assert "sword" not in str(raised.value)
+        return str(raised.value)
+
+    assert "=@FILE" in refusal("swordfish")
+    assert "No such file" in refusal("@swordfish")
+    (file := tmp_path / "file").touch(0o600)
+    assert "is empty" in refusal(f"@{file}")
+    file.write_text("sword,fish\n")
+    assert "'sword,fish'" in repr(parse(f"@{file}"))
+    for path in (tmp_path, file):
+        path.chmod(0o755)
+    assert f"chmod 600 {file}" in refusal(f"@{file}")
 
 
 def test_a_report_has_no_kernel_command_line(tmp_path, monkeypatch):
