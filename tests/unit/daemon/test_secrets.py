@@ -57,7 +57,7 @@ def test_set_up_takes_a_password_only_from_a_private_file(tmp_path, parse):
     def refusal(value):
         with pytest.raises(UsageError) as raised:
             parse(value)
-        assert "sword" not in str(raised.value)
+        assert "fish" not in str(raised.value)
         return str(raised.value)
 
     assert "=@FILE" in refusal("swordfish")
