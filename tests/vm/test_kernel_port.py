@@ -8,17 +8,17 @@ from tests.vm.suite import run_pytest_in_guest
 LAB = {"nodes": 1, "memory_mib": 768}
 QUICK = (
     "no_write_in_flight or exactly_the_range or only_dirty_chunks or chunk_that_was_interrupted "
-    "or its_lead or interrupted_growth"
+    "or its_lead or interrupted_growth or returns-plain"
 )
 
 
 @pytest.mark.fixed
 @pytest.mark.smoke
 def test_a_sample_of_the_driver_suite(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
-    suite = "tests/vm/guest/test_kernel.py"
-    output = run_pytest_in_guest(lab["node1"], capsys, suite, "-k", QUICK, limit_s=240)
+    suites = "tests/vm/guest/test_kernel.py", "tests/vm/guest/test_guard.py"
+    output = run_pytest_in_guest(lab["node1"], capsys, *suites, "-k", QUICK, limit_s=240)
 
-    assert "8 passed" in output
+    assert "9 passed" in output
 
 
 @pytest.mark.fixed
@@ -37,6 +37,10 @@ def test_batched_writes(lab, capsys):
 
 def test_error_gates(lab, capsys):
     run_pytest_in_guest(lab["node1"], capsys, "-rP", "tests/vm/guest/test_gates.py", limit_s=900)
+
+
+def test_rejected_writes(lab, capsys):
+    run_pytest_in_guest(lab["node1"], capsys, "tests/vm/guest/test_guard.py", limit_s=600)
 
 
 def test_redirected_reads(lab, capsys):

@@ -63,7 +63,8 @@ class Array:
         self.hot = self.cells  # Clients write only these cells, so most bitmap chunks stay clean.
         self.quiet = False  # True makes the clients disconnect from this array.
         self.connections = 0
-        self.unavailable_image = None  # the image that is broken or unmapped
+        self.unavailable_image = None  # the image that is broken, unmapped or write-protected
+        self.end_outage = None
         self.migrating = False  # True once --migrate has requested a second owner
         self.splits = {}  # the time of each --split request, by snapshot name
         self.snapshots = {}  # by snapshot UUID: the values of its cells when it was first checked

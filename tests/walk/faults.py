@@ -5,6 +5,8 @@ from mdcluster.control.arrays import MemberStateName
 KINDS = ("kill", "freeze", "kill", "terminate", "kill", "freeze", "kill all", "kill")
 KERNEL_KINDS = ("restart", "late", "restart", "late")
 """Faults that differ from `KINDS` only where the kernel runs the arrays."""
+REJECTED_FROM_BYTES = (0, 8192)
+"""A disk rejects all writes, or all but the superblock's, so that the writer notices nothing."""
 
 
 def inject_node_fault(walk, rng):
@@ -48,22 +50,28 @@ def reinstall(walk, rng):
         nodes.start(name)
 
 
-def begin_outage(array, detail, rng, report):
+def begin_outage(nodes, array, detail, rng, report):
     members = [
         m
         for m in detail.members
         if m.state in (MemberStateName.IN_SYNC, MemberStateName.RECOVERING)
     ]
     if len(members) > 1 and (image := array.image_of(rng.choice(members).uuid)):
+        report.count("disk outages")
+        array.unavailable_image, array.end_outage = image, image.restore
+        if nodes.arrays_outlive_daemon and rng.random() < 0.5:
+            offset_bytes = rng.choice(REJECTED_FROM_BYTES)
+            report.log(f"disk outage: {image.path.name} rejects writes from {offset_bytes}")
+            report.count("rejections")
+            array.end_outage = nodes.reject_writes(image.path, offset_bytes, medium=True).unlink
+            return
         harm = rng.choice((image.break_io, image.break_io, image.unmap))
         report.log(f"disk outage: {harm.__name__} {image.path.name}")
-        report.count("disk outages")
-        array.unavailable_image = image
         harm()
 
 
 def end_outage(array, report):
     if array.unavailable_image:
         report.log(f"disk returns: {array.unavailable_image.path.name}")
-        array.unavailable_image.restore()
+        array.end_outage()
         array.unavailable_image = None

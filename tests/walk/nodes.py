@@ -138,6 +138,12 @@ class Nodes(Cluster):
     def write_error_mark(self, image, *, medium):
         return self.base / f"rejects-{image.name}"
 
+    def reject_writes(self, image, offset_bytes, *, medium):
+        """Make an image reject writes from this offset on, until the returned file is deleted."""
+        (mark := self.base / "mark").touch()
+        os.truncate(mark, offset_bytes)
+        return mark.rename(self.write_error_mark(image, medium=medium))
+
     def set_countdown(self, name, fault, count):
         """Make a fault of `copies/daemon.py` strike at its Nth chance, or never with 0."""
         (new := self[name].base / "countdown").write_text(f"{count:8}")

@@ -160,7 +160,7 @@ class Walk(ExitStack):
         if array.unavailable_image and rng.random() < 0.4:
             faults.end_outage(array, self.report)
         elif not array.unavailable_image and rng.random() < 0.07 and self._may_lose_disk(move):
-            faults.begin_outage(array, detail, rng, self.report)
+            faults.begin_outage(self.nodes, array, detail, rng, self.report)
         return move
 
     def _may_lose_disk(self, move):

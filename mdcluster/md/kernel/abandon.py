@@ -71,6 +71,8 @@ class ForcedIoFailure:
 
     def advance(self) -> bool:
         """Start the sysfs writes still needed. Return True once no write can reach a member."""
+        for gate in self._gates:  # A guard may hold a write, and its reset may wait for a disk.
+            self._start_write_thread(Path(gate.path), "guard", gate.guard.reset)
         done = True
         for array in self._arrays:
             with suppress(DriverError):  # The array has just been stopped.

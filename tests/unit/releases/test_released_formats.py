@@ -112,12 +112,12 @@ def test_timings_that_fit_only_the_old_defaults_stay_valid():
     assert (timing.evict_ms, timing.io_lease_ms) == (1200, 700)
 
 
-def test_the_notes_of_an_array_with_error_gates_open():
+@pytest.mark.parametrize("folder", ["notes-2", "notes-3"])
+def test_the_notes_of_an_array_with_error_gates_open(folder):
     members = {"dm-3": ((8, 16), "d", "/dev/sdb"), "sdc": ((8, 32), "e", "/dev/sdc")}
     expected = TakeoverFile("array", 24, False, members, False, ("dm-3",), ("e",), ("d",))
-    assert (
-        read_takeover_file(Path(__file__).parents[2] / "fixtures/notes-2/md_data.json") == expected
-    )
+    path = Path(__file__).parents[2] / "fixtures" / folder / "md_data.json"
+    assert read_takeover_file(path) == expected
 
 
 def test_a_newer_identity_and_newer_notes_are_refused(tmp_path):
@@ -125,7 +125,7 @@ def test_a_newer_identity_and_newer_notes_are_refused(tmp_path):
     with StateLock.acquire(tmp_path) as lock, pytest.raises(IdentityError, match="has format 2"):
         load_or_create_identity(lock)
     assert (tmp_path / "node").read_text() == "mdcluster-node 2 something new\n"
-    (tmp_path / "notes").write_text('{"format": 3}')
+    (tmp_path / "notes").write_text('{"format": 4}')
     with pytest.raises(DriverError, match="newer version"):
         read_takeover_file(tmp_path / "notes")
 

@@ -37,7 +37,7 @@ from mdcluster.md.kernel.error_gates.device import GateDevice
 for path in sys.argv[1:]:
     number = os.stat(path).st_rdev
     gate = GateDevice((os.major(number), os.minor(number)))
-    gate.create(path)
+    gate.create(path, 2048)
     print(gate.path)
 """
 REMOVE_GATES = "from mdcluster.md.kernel.error_gates import device; device.remove_unused_gates()"

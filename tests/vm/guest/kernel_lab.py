@@ -177,9 +177,13 @@ class ScsiDisk:
         (parameters / "medium_error_count").write_text("8")
         Path("/sys/bus/pseudo/drivers/scsi_debug/opts").write_text("2")
 
-    def slow_down(self):
-        """Make every read and write take a second."""
-        Path("/sys/bus/pseudo/drivers/scsi_debug/ndelay").write_text("999000000")
+    def protect(self, on):
+        """Make the disk reject all writes as write-protected."""
+        Path("/sys/module/scsi_debug/parameters/wp").write_text(f"{on:d}")
+
+    def slow_down(self, delay_ms=999):
+        """Delay every read and write."""
+        Path("/sys/bus/pseudo/drivers/scsi_debug/ndelay").write_text(f"{delay_ms}000000")
 
     def read(self, offset_bytes, length_bytes):
         span = (f"skip={offset_bytes}", f"bs={length_bytes}", "count=1")

@@ -4,8 +4,7 @@ import asyncio
 import mmap
 import os
 import threading
-from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
@@ -35,6 +34,19 @@ from tests.unit.md.driver_suite import (
     member,
     wait_until,
 )
+from tests.vm.guest.gate_steps import (
+    DATA,
+    OLD,
+    daemon_down,
+    fail_inherited_member,
+    faulty_in_md,
+    gate_names,
+    gated_members,
+    resume_writes,
+    started,
+    unblock_member,
+    with_member_failed,
+)
 from tests.vm.guest.kernel_lab import (
     OBSERVE_S,
     Disks,
@@ -45,8 +57,6 @@ from tests.vm.guest.kernel_lab import (
     sh,
 )
 
-DATA = b"x" * BLOCK
-OLD = b"o" * BLOCK
 RETRY_S = 2
 LONG_RETRY_S = 8
 LONG_RETRY = pytest.mark.parametrize("lab", [LONG_RETRY_S], indirect=True, ids=["patient"])
@@ -84,60 +94,6 @@ def removable(bench, request):
     disk = ScsiDisk() if request.param == "scsi" else NvmeDisk(bench.path(0))
     yield disk
     disk.close()
-
-
-def gate_names(pattern="dm-*"):
-    names = (path.read_text().strip() for path in Path("/sys/block").glob(f"{pattern}/dm/name"))
-    return [name for name in names if name.startswith("mdcluster-gate-")]
-
-
-def gated_members():
-    return len(gate_names("md_data/md/dev-*/block"))
-
-
-def faulty_in_md():
-    return sum("faulty" in p.read_text() for p in Path("/sys/block/md_data/md").glob("dev-*/state"))
-
-
-def with_member_failed(state, number):
-    failed = replace(state.members[number], state=MemberState.FAULTY)
-    return replace(state, members=(*state.members[:number], failed, *state.members[number + 1 :]))
-
-
-async def started(lab, state):
-    await lab.start(state)
-    await lab.write(0, OLD)
-    return state
-
-
-async def unblock_member(lab, number):
-    device = member(number).device
-    await lab.driver.release_gates(ARRAY, [device])
-    await lab.driver.unblock(ARRAY, device)
-    await lab.driver.activate(ARRAY)
-
-
-@asynccontextmanager
-async def daemon_down(lab, state):
-    await lab.driver.close()
-    yield
-    lab.driver = lab.new_driver()
-    assert await lab.driver.inherit([state]) == (ARRAY,)
-    lab.driver.listen(lab)
-
-
-async def fail_inherited_member(lab, state, number):
-    lab.driver.committed(with_member_failed(state, number))
-    await lab.driver.hasten(ARRAY, [member(number).device], free=True)
-    await lab.driver.stop_sync(ARRAY)
-    await lab.driver.fail(ARRAY, member(number).device)
-    await unblock_member(lab, number)
-
-
-async def resume_writes(lab):
-    await lab.driver.stop_sync(ARRAY)
-    await lab.driver.activate(ARRAY)
-    await lab.driver.suspend_range(ARRAY, 0, 0)
 
 
 async def buffered_read():
@@ -294,7 +250,7 @@ async def test_read_ahead_waits_out_an_outage_without_using_the_cpu(lab, level):
     assert all(DATA in lab.data_of(member(n).device) for n in (0, 1))
 
 
-async def test_read_ahead_is_held_and_retried_without_dm_delay(lab, monkeypatch):
+async def test_read_ahead_is_held_and_retried_if_it_cannot_be_delayed(lab, monkeypatch):
     def set_table(device, sectors, target, arguments="", real=DmDevice.set_table):
         real(device, sectors, target.replace("delay", "missing"), arguments)
 
@@ -307,7 +263,7 @@ async def test_read_ahead_is_held_and_retried_without_dm_delay(lab, monkeypatch)
     lab.disks.heal()
     assert await reading == OLD
     await wait_until(lambda: not lab.driver.unreachable())
-    assert gate.path_errors == 1 and len(gate_names()) == 2
+    assert gate.path_errors == 1 and len(gate_names()) == 4
 
 
 async def test_read_ahead_that_the_last_copy_rejects_fails_no_write(lab):
@@ -535,24 +491,6 @@ async def test_a_resync_waits_out_an_outage(lab, level):
     assert lab.data_of(member(0).device) == lab.data_of(member(1).device)
 
 
-@pytest.mark.parametrize("chunks", ["clean", "dirty"])
-async def test_write_protection_passes_the_gate(scsi, lab, chunks):
-    """This is risk 1 of `docs/reference/RISKS.md`. md still blocks failed data writes."""
-    lab.disks.substitutes[1] = scsi.path
-    await started(lab, array())
-    if chunks == "dirty":
-        await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
-    Path("/sys/module/scsi_debug/parameters/wp").write_text("1")
-    writes = [asyncio.create_task(lab.write(n << 16, DATA)) for n in range(1, 17)]
-    await lab.wait_for_failure(member(1).device)
-    early, _ = await asyncio.wait(writes, timeout=OBSERVE_S)
-    print(f"figure: write protection, {chunks} chunks: {len(early)} of 16 acknowledged early")
-    await lab.driver.fail(ARRAY, member(1).device)
-    await unblock_member(lab, 1)
-    await asyncio.gather(*writes)
-    assert chunks == "clean" or not early
-
-
 @pytest.mark.parametrize(("level", "disks", "number"), [(1, 2, 0), (10, 4, 2)])
 async def test_a_medium_error_on_a_read_passes_the_gate(scsi, lab, level, disks, number):
     """The member stays in use, and gets the writes that queue behind md's repair."""
@@ -578,7 +516,7 @@ async def test_a_disk_with_a_device_handler_gets_a_gate(scsi, lab):
     Path(f"/sys/block/{Path(scsi.path).name}/device/dh_state").write_text("hp_sw")
     lab.disks.substitutes[1] = scsi.path
     await started(lab, array())
-    assert gated_members() == 2 and len(gate_names()) == 5
+    assert gated_members() == 2 and len(gate_names()) == 8
 
 
 def test_a_reload_passes_a_new_cache_mode_to_every_layer(scsi):
@@ -586,13 +524,13 @@ def test_a_reload_passes_a_new_cache_mode_to_every_layer(scsi):
     number = os.stat(scsi.path).st_rdev
     gate = GateDevice((os.major(number), os.minor(number)))
     cache.write_text("temporary write through\n")
-    gate.create(scsi.path)
+    gate.create(scsi.path, DATA_OFFSET_SECTORS)
     try:
         cache.write_text("temporary write back\n")
         assert gate.drops_flushes
         gate.reload()
         layers = [one for one in Path("/sys/block").glob("dm-*") if gate_names(one.name)]
-        assert [(one / "queue/write_cache").read_text() for one in layers] == ["write back\n"] * 3
+        assert [(one / "queue/write_cache").read_text() for one in layers] == ["write back\n"] * 4
     finally:
         gate.remove()
 
@@ -602,7 +540,7 @@ async def test_scans_find_the_members_and_not_their_gates(lab):
     await started(lab, array())
     found = {os.path.realpath(path) for path in candidate_paths(["partitions", "/dev/dm-*"])}
     gate_paths = {f"/dev/{p.name}" for p in Path("/sys/block").glob("dm-*") if gate_names(p.name)}
-    assert len(gate_paths) == 4 and not found & gate_paths
+    assert len(gate_paths) == 8 and not found & gate_paths
     assert {os.stat(lab.disks.path(n)).st_rdev for n in (0, 1)} <= {
         os.stat(path).st_rdev for path in found
     }

@@ -57,7 +57,7 @@ def redirected(path, source, *, queue=True):
     transfer(path, OWN)
     transfer(source, MIRRORED)
     gates = ErrorGates(GatePolicy(1000 * RETRY_S, queue))
-    gate = gates.create(disk_at(path))
+    gate = gates.create(disk_at(path), START_SECTORS)
     try:
         gate.on_member_failing = Mock()
         number = disk_at(source).number

@@ -5,6 +5,7 @@ mdcluster has asked for confirmation or announced the loss.
 """
 
 import os
+import threading
 import time
 
 from mdcluster.control.arrays import Health, MemberStateName
@@ -12,6 +13,7 @@ from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cures import mdcadm, start_arguments
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules.sync.bad_sectors import UNREADABLE_RANGES_MAX
+from tests.timings import TIMEOUT_S
 from tests.walk.admin import DONE
 from tests.walk.copies import checks
 from tests.walk.copies.cures import Administrator
@@ -27,6 +29,7 @@ from tests.walk.copies.disks import (
 from tests.walk.copies.health import check_health
 from tests.walk.copies.model import poison_block, sectors_of
 from tests.walk.copies.rescue import rescue_or_start_anew
+from tests.walk.faults import REJECTED_FROM_BYTES
 from tests.walk.report import Violation
 from tests.walk.settle import has_leases
 
@@ -195,11 +198,33 @@ class Steps:
             return False
         disk, medium = self.rng.choice(intact), self.rng.random() < 0.5
         self.rig.report.log(f"{disk} rejects writes, {medium=}")
-        (mark := self.rig.nodes.base / "mark").touch()
-        os.truncate(mark, DATA_OFFSET_BYTES)
-        mark = mark.rename(self.rig.nodes.write_error_mark(disk.path, medium=medium))
+        mark = self.rig.nodes.reject_writes(disk.path, DATA_OFFSET_BYTES, medium=medium)
         self.write()
         return mark.unlink()
+
+    def reject_bitmap_writes(self):
+        """Make a member reject bitmap writes too, for a moment or until it has failed. Sometimes
+        the daemon is frozen meanwhile, and the host then loses power."""
+        if not self.wait_for_syncs() or len(intact := self.intact()) < 2:
+            return False
+        rig, nodes, disk, node = self.rig, self.rig.nodes, self.rng.choice(intact), self.node
+        offset_bytes = self.rng.choice(REJECTED_FROM_BYTES)
+        length_s = self.rng.choice((self.rng.uniform(0.05, 1.5), TIMEOUT_S))
+        if crashes := nodes.arrays_outlive_daemon and self.rng.random() < 0.3:
+            nodes.freeze(node)
+        rig.report.log(f"{disk} rejects writes from {offset_bytes}, for up to {length_s:.2f} s")
+        mark = nodes.reject_writes(disk.path, offset_bytes, medium=True)
+        (end := threading.Timer(length_s, mark.unlink)).start()
+        written = rig.write(node, self.rng.sample(range(BLOCKS), 4))
+        if crashes:
+            nodes.kill(node)
+        end.cancel()
+        end.join()
+        mark.unlink(missing_ok=True)
+        if crashes:
+            nodes.start(node)
+            rig.until("the node answers", lambda: rig.admin.status(node))
+        return checks.check_superblocks(rig, written)
 
     def late_call(self):
         """Let one of a node's next calls of the kernel driver time out, and finish later."""
@@ -563,6 +588,7 @@ WEIGHTS = {
     Steps.write_like_filler: 1,
     Steps.bad_sectors: 5,
     Steps.reject_writes: 1,
+    Steps.reject_bitmap_writes: 2,
     Steps.late_call: 1.5,
     Steps.rest: 0.7,
     Steps.silent_damage: 2,

@@ -46,6 +46,9 @@ SAMPLE_GAPS_S: Final = (0.0, 0.05, 0.25)
 RECHECK_S: Final = 5.0
 """A repair may wait for hours behind another sync, so copies are also compared this often."""
 REMEMBERED_MAX: Final = 256
+REWRITES_MAX: Final = 20
+"""A member with more rewritten ranges in an hour is worn out. That is also md's default limit."""
+_HOUR_S: Final = 3600
 
 
 class _Stage(Enum):
@@ -75,6 +78,7 @@ class Rewrites:
         self._located: dict[str, int] = {}  # sectors that were logged before they were counted here
         self._compared: dict[AttachedMember, int] = {}  # the part of `errors` that has passed once
         self._undrained: deque[_Rewrite] = deque(maxlen=REMEMBERED_MAX)
+        self._rewritten_s: dict[AttachedMember, deque[float]] = {}
         self.diverged: set[AttachedMember] = set()
 
     def committed(self, state: ArrayState) -> None:
@@ -91,9 +95,12 @@ class Rewrites:
         return any(one.is_due for one in list(self._undrained))
 
     def verify(self) -> None:
-        """Add the members that differ to `diverged`, and reset `errors` where all is verified."""
+        """Add members that differ or are worn out to `diverged`, and reset verified `errors`."""
         members = [m for m in self._array.table.members_with_role if m.gate]
         self.diverged = {m for m in members if m in self.diverged and m.dir.errors}
+        self._rewritten_s = {
+            m: self._rewritten_s.get(m) or deque(maxlen=REWRITES_MAX + 1) for m in members
+        }
         self._compared = {m: min(self._compared.get(m, 0), m.dir.errors) for m in members}
         for one in [one for one in self._undrained if one.is_due]:
             self._compare_again(one, is_in_use=one.member in members)
@@ -145,7 +152,15 @@ class Rewrites:
         self._located[name] = max(located - sectors, 0) if passes else 0
         if passes and logged.spans:
             self._note(member, logged)
+            return not self._is_worn_out(member)
         return passes
+
+    def _is_worn_out(self, member: AttachedMember) -> bool:
+        """Plain md's limit applies wherever plain md has it. The cluster then fails the member."""
+        since_s = time.monotonic() - _HOUR_S
+        recent = sum(at_s > since_s for at_s in self._rewritten_s[member])
+        is_limited = not self._array.reads.ignores_max_read_errors
+        return recent > REWRITES_MAX and is_limited and not self._array.table.lacks_redundancy
 
     def _is_beyond_doubt(self, member: AttachedMember) -> bool:
         copy = None if self._was_shared else Copies(self._committed).get(member.device)
@@ -154,6 +169,7 @@ class Rewrites:
     def _note(self, member: AttachedMember, logged: LoggedRewrites) -> None:
         text = "%s could not read %d sectors; md has rewritten them from a mirror"
         log.warning(text, member.path, logged.sectors)
+        self._rewritten_s[member].extend(time.monotonic() for _ in logged.spans)
         if self._is_shared:
             self._undrained.append(_Rewrite(member, logged.spans))
             self._request_repair(logged.spans)

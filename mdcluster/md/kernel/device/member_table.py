@@ -243,6 +243,12 @@ class MemberTable:
         return [m for m in members if self.uses_error_gates and not m.gate and not m.failed]
 
     @property
+    def unguarded_members(self) -> list[AttachedMember]:
+        """The members whose error gates an older release has made."""
+        members = self.members.values()
+        return [m for m in members if m.gate and not (m.gate.device.guard.path or m.failed)]
+
+    @property
     def unknown_devices(self) -> list[MemberDir]:
         known = {member.dir.name for member in self.members.values()}
         return [place for place in self.md.dir.members() if place.name not in known]

@@ -37,8 +37,8 @@ class TakeoverFile:
 def write_takeover_file(path: Path, notes: TakeoverFile) -> None:
     text = json.dumps(
         {
-            # Format 2 makes a daemon from before error gates refuse to take over the array.
-            "format": 2 if notes.gate_names else 1,
+            # Format 3 keeps older daemons from taking over gates whose guards they would not reset.
+            "format": 3 if notes.gate_names else 1,
             "array": notes.array,
             "slot_offset_sectors": notes.slot_offset_sectors,
             "read_only": notes.read_only,
@@ -61,7 +61,7 @@ def read_takeover_file(path: Path) -> TakeoverFile | None:
     try:
         with path.open("rb") as file:
             raw = json.loads(file.read(FILE_BYTES_MAX))
-        if raw.get("format", 1) not in (1, 2):
+        if raw.get("format", 1) not in (1, 2, 3):
             raise DriverError(
                 f"{path} was written by a newer version of mdcluster; install that version again"
             )

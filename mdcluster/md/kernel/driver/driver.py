@@ -266,7 +266,7 @@ class KernelDriver:
         return [
             (a, m.device)
             for a, one in self._arrays.running.items()
-            for m in one.array.table.ungated_members
+            for m in (*one.array.table.ungated_members, *one.array.table.unguarded_members)
         ]
 
     def io_counters(self) -> Iterator[tuple[ArrayId, DeviceId, IoCounters]]:

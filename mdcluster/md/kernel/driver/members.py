@@ -153,6 +153,7 @@ class Members:
 
     async def add_gates(self) -> None:
         await self.end_redirects()
+        await self._add_guards()
         await self.uncover_data()
         table, bad_blocks = self._array.table, self._array.bad_blocks
         due = table.ungated_members
@@ -168,6 +169,14 @@ class Members:
             except md.DriverError as error:
                 log.warning("%s could not be attached again yet: %s", member.path, error)
                 return
+
+    async def _add_guards(self) -> None:
+        table = self._array.table
+        if table.unguarded_members and self._may_reattach and not table.has_closed_gate:
+            try:
+                await self._calls.run(self._array.shape.add_guards, REATTACH_DEADLINE_MS)
+            except md.DriverError as error:
+                log.warning("array %s: its gates have no guards yet: %s", table.name, error)
 
     @property
     def _may_reattach(self) -> bool:

@@ -1,7 +1,10 @@
 """The device-mapper devices of one member's error gate. `state.py` makes the decisions.
 
-    md -> gate (multipath) -> member                      the main path
-                           -> park (linear) -> member     failed, except in an outage
+    md -> gate (multipath) -> shim                      the main path
+                           -> park (linear) -> shim     failed, except in an outage
+
+    shim (delay) -> member                              reads and flushes
+                 -> guard -> member                     writes (`guard.py`)
 
 A path error fails the main path, and the gate queues the I/O instead of failing it. That needs no
 daemon. But queueing keeps a CPU busy, so the daemon moves the I/O into the suspended park device.
@@ -10,12 +13,11 @@ A suspended device rejects read-ahead, which fails the park path and leaves all 
 Once that has happened, a hold device is suspended instead, and the park device keeps reads away
 from it. Safety never depends on that delay.
 
-    gate -> park (delay) -> hold (linear) -> member
+    gate -> park (delay) -> hold (linear) -> shim
 
-An offline or deleted disk cannot be opened, so no device can be put on it in an outage. A member
-therefore gets a linear device, the shim, from the start. The gate and the hold device reach the
-member through it. A device-mapper member stays while it is in use, so it gets a shim only once
-its reads have to be redirected to a mirror (`redirect.py`).
+The shim delays nothing. Besides routing, it keeps the disk open: an offline or deleted disk cannot
+be opened, so no device can be put on it in an outage. It also hides the disk's SCSI device handler,
+which dm-multipath would apply to both paths. It can redirect reads to a mirror (`redirect.py`).
 
 The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is
 suspended only to pass errors to md. dm-multipath stops queueing when a suspend is interrupted,
@@ -33,7 +35,13 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.host.blockdev import ERROR_GATE_PREFIX, read_attribute, write_cache_mode
-from mdcluster.md.kernel.error_gates.redirect import Redirect, extended, is_held_only_by_redirects
+from mdcluster.md.kernel.error_gates.guard import Guard
+from mdcluster.md.kernel.error_gates.redirect import (
+    Redirect,
+    extended,
+    guarded_target,
+    is_held_only_by_redirects,
+)
 from mdcluster.md.kernel.error_gates.state import GatePosition
 from mdcluster.md.kernel.linux.dm import DmDevice, DmError
 from mdcluster.md.kernel.linux.sysfs import SYS
@@ -59,7 +67,8 @@ class GateDevice:
         self._park = DmDevice(f"{name}-park")  # where I/O waits during an outage
         self._hold = DmDevice(f"{name}-hold")  # exists only while the park device delays reads
         self._read_release: StartedCall[None] | None = None
-        self._linear_shim = DmDevice(f"{name}-path")  # keeps the disk open, hides its handler
+        self._shim = DmDevice(f"{name}-path")
+        self.guard = Guard(DmDevice(f"{name}-guard"), _major_minor(disk_major_minor))
         self._main_path = self._park_device_path = ""  # dm-multipath's two paths, as MAJOR:MINOR
         self._sectors = 0
         self.major_minor = (0, 0)
@@ -78,7 +87,7 @@ class GateDevice:
     def member_is_gone(self) -> bool:
         return not _sysfs_dir(_major_minor(self.disk_major_minor)).exists()
 
-    def create(self, member_path: str) -> None:
+    def create(self, member_path: str, data_offset_sectors: int) -> None:
         """Create an open error gate, replacing any that an earlier array has left on this disk."""
         self.remove(deferred=False)
         try:  # Check that the disk is unused, since device-mapper would share it with LVM.
@@ -88,9 +97,10 @@ class GateDevice:
                 raise DriverError(f"{member_path} cannot be used: {error.strerror}") from None
         self._sectors = self.member_sectors
         try:
-            self._park_device_path = self._create_linear(self._park)
-            if not (_sysfs_dir(_major_minor(self.disk_major_minor)) / "dm").exists():
-                self._create_linear(self._linear_shim)
+            self._shim.create(self._uuid(self._shim))
+            self._main_path = _major_minor(self._shim.status().number)
+            self._insert_guard(data_offset_sectors)
+            self._park_device_path = self._create_linear(self._park, self._main_path)
             self._gate.create(self._uuid(self._gate))
             self.major_minor = self._gate.status().number
             self.load_table()
@@ -98,13 +108,35 @@ class GateDevice:
             self.remove()
             raise
 
+    def add_guard(self, data_offset_sectors: int) -> None:
+        """Give an older release's gate its guard. The gate must be open, with no writes. Only the
+        last step marks it as guarded, so the next daemon repeats an interrupted call."""
+        if not self._has_shim:  # The member is a device-mapper device.
+            _try_remove(self._shim)  # A failed attempt may have left it without a table.
+            main_path = self._create_linear(self._shim, self._main_path)
+            self._load_multipath_table(main_path)
+        self._reset_park_device()
+        self._insert_guard(data_offset_sectors)
+
+    def _insert_guard(self, data_offset_sectors: int) -> None:
+        guard = self.guard.create(self._uuid(self.guard.device), data_offset_sectors, self._sectors)
+        self._load_plain_shim_table(guard)
+        self.guard.path = guard
+
+    def _load_plain_shim_table(self, guard: str) -> None:
+        disk = _major_minor(self.disk_major_minor)
+        self._shim.set_targets([guarded_target(disk, guard or disk, self._sectors)])
+
     def load_device_numbers(self) -> None:
         self.major_minor = self._gate.status().number
         self._sectors = int(read_attribute(_sysfs_dir(_major_minor(self.major_minor)), "size") or 0)
         self._park_device_path = _major_minor(self._park.status().number)
         self._main_path = _major_minor(self.disk_major_minor)
-        if self._linear_shim.exists() and self._main_path not in self._gate.status().fields:
-            self._main_path = _major_minor(self._linear_shim.status().number)
+        if self._shim.exists() and self._main_path not in self._gate.status().fields:
+            self._main_path = _major_minor(self._shim.status().number)
+            if self.guard.device.exists():
+                guard = _major_minor(self.guard.device.status().number)
+                self.guard.path = guard if guard in self._shim.status(table=True).fields else ""
 
     def take_over(self, *, faulty: bool) -> GatePosition:
         """Take over an earlier daemon's error gate, and return whether it is open, closed or
@@ -113,10 +145,10 @@ class GateDevice:
         for device in (self._gate, self._park, self.blocking_device()):
             device.clear_inactive_table()
         if self._has_shim:
-            self._linear_shim.clear_inactive_table()
-            self.redirects_reads = not self._linear_shim.only_target()
+            self._shim.clear_inactive_table()
+            self.redirects_reads = not self._shim.only_target()
         else:
-            _try_remove(self._linear_shim)  # The earlier daemon may have left it half built.
+            _try_remove(self._shim)  # The earlier daemon may have left it half built.
         table = self._gate.status(table=True)
         queues = "queue_if_no_path" in table.fields
         if table.suspended:  # The earlier daemon was killed in `retry_and_pass_errors`.
@@ -140,17 +172,16 @@ class GateDevice:
             self.fail_parked_io()
         self._join_read_release(REMOVE_WAIT_S)
         end_s = time.monotonic() + REMOVE_WAIT_S
-        for device in (self._gate, self._park, self._hold, self._linear_shim):
+        for device in (self._gate, self._park, self._hold, self._shim, self.guard.device):
             while not _try_remove(device):
                 if time.monotonic() >= end_s:
                     device.remove(deferred=deferred)
                     break
                 time.sleep(0.02)
 
-    def _create_linear(self, device: DmDevice, below: str = "") -> str:
+    def _create_linear(self, device: DmDevice, below: str) -> str:
         if not device.exists():
             device.create(self._uuid(device))
-            below = below or _major_minor(self.disk_major_minor)
             device.set_table(self._sectors, "linear", f"{below} 0")
         return _major_minor(device.status().number)
 
@@ -226,7 +257,7 @@ class GateDevice:
 
     def delay_parked_reads(self) -> None:
         """Make the park device accept read-ahead. Call `suspend_park_device` first. This raises
-        DmError without dm-delay, or if the member has no shim and cannot be opened."""
+        DmError if the member has no shim yet and cannot be opened."""
         if self.delays_reads():
             return
         self._hold.remove()  # An earlier daemon may have left it half built.
@@ -356,37 +387,36 @@ class GateDevice:
         disk = _major_minor(self.disk_major_minor)
         with self._shim_lock:
             self._sectors = self.member_sectors
+            if self.guard.path:
+                self.guard.reload(self._sectors)
             if self.redirects_reads:
-                targets = extended(self._linear_shim.targets(), disk, self._sectors)
-                self._linear_shim.set_targets(targets)
-            elif self._linear_shim.exists():
-                self._linear_shim.set_table(self._sectors, "linear", f"{disk} 0")
+                targets = extended(self._shim.targets(), disk, self._sectors)
+                self._shim.set_targets(targets)
+            elif self._has_shim:
+                self._load_plain_shim_table(self.guard.path)
         self._reset_park_device()
         self.load_table()
 
     def redirect_reads(self, redirect: Redirect) -> None:
         """Read the member's data from another disk. The gate must be open, with no writes."""
-        if not self._has_shim:
-            _try_remove(self._linear_shim)  # A failed attempt may have left it without a table.
-            self._create_linear(self._linear_shim)
-            self.load_table()
-        self._reset_park_device()  # Parked reads must pass through the shim too.
+        if not self.guard.path:
+            self.add_guard(redirect.data_offset_sectors)
         self.redirects_reads = True
         disk = _major_minor(self.disk_major_minor)
-        self._linear_shim.set_targets(redirect.targets(disk, self._sectors))
+        self._shim.set_targets(redirect.targets(disk, self.guard.path, self._sectors))
 
     def end_redirect(self) -> None:
-        disk = _major_minor(self.disk_major_minor)
         with self._shim_lock:
-            self._linear_shim.set_table(self._sectors, "linear", f"{disk} 0")
+            self._load_plain_shim_table(self.guard.path)
             self.redirects_reads = False
 
     def redirect_source(self) -> tuple[str, tuple[int, int]] | None:
         """Return the path and number of the other disk that reads come from, if any."""
+        own = "", _major_minor(self.disk_major_minor), self.guard.path
         for disk in _sysfs_dir(self._main_path).glob("slaves/*") if self.redirects_reads else ():
-            major, _, minor = read_attribute(disk, "dev").partition(":")
-            if minor and (number := (int(major), int(minor))) != self.disk_major_minor:
-                return f"/dev/{disk.name}", number
+            if (number := read_attribute(disk, "dev")) not in own:
+                major, minor = map(int, number.split(":"))
+                return f"/dev/{disk.name}", (major, minor)
         return None
 
     @property
@@ -404,16 +434,15 @@ class GateDevice:
     def load_table(self) -> None:
         if self.blocking_device().status().target == "error":
             self._reset_park_device()
-        # dm-multipath would apply a SCSI device handler (ALUA) to both paths, and refuse the table.
-        shim = self._linear_shim.exists() or _has_device_handler(self.disk_major_minor)
-        self._main_path = (
-            self._create_linear(self._linear_shim) if shim else _major_minor(self.disk_major_minor)
-        )
+        self._load_multipath_table(self._main_path)
+
+    def _load_multipath_table(self, main_path: str) -> None:
         groups = " ".join(
-            f"round-robin 0 1 1 {path} 1" for path in (self._main_path, self._park_device_path)
+            f"round-robin 0 1 1 {path} 1" for path in (main_path, self._park_device_path)
         )
         features = "3 queue_if_no_path queue_mode bio"
         self._gate.set_table(self._sectors, "multipath", f"{features} 0 2 1 {groups}")
+        self._main_path = main_path
         self._gate.message(f"fail_path {self._park_device_path}")
 
 
@@ -423,7 +452,7 @@ def remove_unused_gates() -> None:
     for name in names:
         gate_name, _, kind = name.rpartition("-")
         major, _, minor = gate_name.removeprefix(ERROR_GATE_PREFIX).partition("_")
-        if name.startswith(ERROR_GATE_PREFIX) and kind in ("park", "hold"):
+        if name.startswith(ERROR_GATE_PREFIX) and kind in ("park", "hold", "path", "guard"):
             gate = names.get(gate_name)
             if gate is None or not any(gate.glob("holders/*")):
                 with suppress(DriverError):
@@ -442,12 +471,6 @@ def _try_remove(device: DmDevice) -> bool:
 
 def _has_io_in_flight(number: str) -> bool:
     return read_attribute(_sysfs_dir(number), "inflight").split() != ["0", "0"]
-
-
-def _has_device_handler(number: tuple[int, int]) -> bool:
-    block = _sysfs_dir(_major_minor(number))
-    disk = block / ".." if read_attribute(block, "partition") else block
-    return read_attribute(disk, "device/dh_state") not in ("", "detached")
 
 
 def _major_minor(number: tuple[int, int]) -> str:

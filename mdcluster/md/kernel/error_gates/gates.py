@@ -45,9 +45,10 @@ PROBE_INTERVAL_S: Final = probes.INTERVAL_MS / 1000
 _FRESH_PROBE_MS: Final = 2 * probes.INTERVAL_MS
 _EVENT_PAUSE_PER_GATE_S: Final = 0.0005
 _PASS_END_WAIT_S: Final = 10.0
+_GUARD_RETRY_S: Final = 1.0
 _REPARK_INTERVAL_MS: Final = 1000
 _FAILED_REPARK_INTERVAL_MS: Final = 60_000
-MODULES: Final = ("dm_multipath", "dm_round_robin")
+MODULES: Final = ("dm_multipath", "dm_round_robin", "dm_delay", "dm_mirror")
 
 
 class Disk(NamedTuple):
@@ -99,6 +100,8 @@ class ErrorGate:
         self._lock = threading.Lock()  # guards `state` and dm messages; never held across I/O
         self._dm_change_lock = threading.Lock()
         self._routine = Routine(self._step)
+        # A step may wait for a write that the guard holds, so the reset cannot be part of it.
+        self._guard_routine = Routine(self._reset_guard)
         self._problem = ""  # the error of the last step
         self._in_total_outage = False
         self._read_passes = ReadErrorPasses()
@@ -138,6 +141,18 @@ class ErrorGate:
             if not (main or (park and self._dm_position is GatePosition.RETRY)):
                 return
         self.begin_outage()
+
+    def check_guard(self) -> None:
+        if self.device.guard.is_tripped:
+            self._guard_routine.run()
+
+    def _reset_guard(self) -> None:
+        try:
+            self.device.guard.reset()
+        except DriverError as error:
+            if not self._stopped_managing:
+                log.error("%s: its error gate: %s", self.disk.path, error)
+                self._guard_routine.run_in(_GUARD_RETRY_S)
 
     def _check_park_path(self) -> None:
         with self._lock:
@@ -179,6 +194,7 @@ class ErrorGate:
         """Keep retrying I/O, but never ask to fail the member, as this node leaves the array."""
         with self._lock:
             self.state.failure_reported, self.state.is_leaving_array = False, True
+        self.handle(GateEvent.MEMBER_STAYS)
 
     def stop_managing(self) -> None:
         """Ignore all further events, and leave the device-mapper devices as they are."""
@@ -223,6 +239,10 @@ class ErrorGate:
         """Pick up the disk's new size. Suspend all writes first, since an error may reach md."""
         self._change_while_open(self.device.reload, "grow")
 
+    def add_guard(self, data_offset_sectors: int) -> None:
+        """Suspend all writes first, since an error may reach md."""
+        self._change_while_open(partial(self.device.add_guard, data_offset_sectors), "be guarded")
+
     def redirect_reads(self, redirect: Redirect) -> None:
         """Read from another disk. Suspend all writes first, since an error may reach md."""
         self._change_while_open(partial(self.device.redirect_reads, redirect), "redirect reads")
@@ -241,6 +261,7 @@ class ErrorGate:
         self.handle(GateEvent.FAULTY_ON_ALL_NODES)
 
     def on_failure_proposal_refused(self) -> None:
+        self.handle(GateEvent.MEMBER_STAYS)
         with self._lock:
             self.state.on_failure_proposal_refused(monotonic_ms())
         if self.state.in_outage:
@@ -324,7 +345,7 @@ class ErrorGate:
         except DriverError as error:
             interval_ms = _FAILED_REPARK_INTERVAL_MS
             log.warning(
-                "%s is offline, or the kernel lacks dm-delay; held reads may keep a CPU busy (%s)",
+                "%s is offline; held reads may keep a CPU busy (%s)",
                 self.disk.path,
                 error,
             )
@@ -405,27 +426,10 @@ class ErrorGate:
 
     def _probe_and_advance(self) -> None:
         if self.phase in (GatePhase.OUTAGE, GatePhase.FAILING):
-            needed = own = self._probe.poll()
-            gone, source = self.device.member_is_gone, self._poll_redirect_source()
-            if source:
-                needed = shared_reachability(own, source)
-                with self._lock:  # A retry that may have failed for the source proves nothing.
-                    self.state.retried &= source.has_answered_for(0)
-            if not needed.has_answered_for(0):
-                self._read_passes.on_probe_failed()
-            if not source or source.has_answered_for(self.state.policy.retry_ms):
-                self._report_failure_if_due(own)
-            event = self.state.event_after_probe(
-                monotonic_ms(), needed, is_last=self.is_last_copy(), gone=gone
-            )
-            if event is GateEvent.LAST_COPY_UNREACHABLE:
-                if not (gone or self._has_fresh_probe()):
-                    self._routine.run_in(PROBE_INTERVAL_S)
-                    return
-                log.error("%s has the last copy and is unreachable; I/O fails", self.disk.path)
-            is_early = event is GateEvent.PROBE_ANSWERED and self.phase_age_s < PROBE_INTERVAL_S
-            if event is not None and not is_early:
-                self.handle(event)
+            self._probe_closed_gate()
+        elif self.phase is GatePhase.REJECTING:
+            if not all(self.list_mirrors()):  # A mirror's failure may wait for this gate's I/O.
+                self.handle(GateEvent.MEMBER_STAYS)
         elif self.phase is GatePhase.RETRYING:
             done = self._dm_position is GatePosition.RETRY and not self.device.retry_in_flight
             done &= self.state.has_retry_succeeded(monotonic_ms(), is_idle=self.device.is_idle)
@@ -435,6 +439,32 @@ class ErrorGate:
                 self.handle(GateEvent.RETRY_SUCCEEDED)
         else:
             self.check_paths()  # A path error may have been missed during the dm table swap.
+
+    def _probe_closed_gate(self) -> None:
+        needed = own = self._probe.poll()
+        gone, source = self.device.member_is_gone, self._poll_redirect_source()
+        if source:
+            needed = shared_reachability(own, source)
+            with self._lock:  # A retry that may have failed for the source proves nothing.
+                self.state.retried &= source.has_answered_for(0)
+        if not needed.has_answered_for(0):
+            self._read_passes.on_probe_failed()
+        if not source or source.has_answered_for(self.state.policy.retry_ms):
+            self._report_failure_if_due(own)
+        event = self.state.event_after_probe(
+            monotonic_ms(), needed, is_last=self.is_last_copy(), gone=gone
+        )
+        if event is GateEvent.LAST_COPY_UNREACHABLE:
+            if not (gone or self._has_fresh_probe()):
+                self._routine.run_in(PROBE_INTERVAL_S)
+                return
+            log.error("%s has the last copy and is unreachable; I/O fails", self.disk.path)
+        is_early = event is GateEvent.PROBE_ANSWERED and self.phase_age_s < PROBE_INTERVAL_S
+        if event is None or is_early:
+            return
+        # A tripped guard would fail the retry, and the disk would get the blame.
+        if event is GateEvent.LAST_COPY_UNREACHABLE or not self.device.guard.is_tripped:
+            self.handle(event)
 
     def _has_fresh_probe(self, mirrors: Iterable[Reachability] = ()) -> bool:
         """With many gates the last probe may be old, and the disk may have returned since."""
@@ -480,17 +510,18 @@ class ErrorGates:
         self._lock = threading.Lock()
         self._stop_fd: int | None = None
 
-    def create(self, disk: Disk) -> ErrorGate:
+    def create(self, disk: Disk, data_offset_sectors: int) -> ErrorGate:
         if self._stop_fd is None:
-            _modprobe("dm_delay")  # The gates also work without this module.
+            _modprobe()
         device = GateDevice(disk.number)
-        device.create(disk.path)
+        device.create(disk.path, data_offset_sectors)
         return self._watch(ErrorGate(disk, device, self.policy, GatePosition.OPEN))
 
     def take_over(self, disk: Disk, *, faulty: bool) -> ErrorGate:
         """Take over an earlier daemon's error gate. `faulty` means md has failed the member."""
         device = GateDevice(disk.number)
         gate = self._watch(ErrorGate(disk, device, self.policy, device.take_over(faulty=faulty)))
+        gate.check_guard()
         gate.check_paths()
         gate.wake_thread()
         return gate
@@ -526,18 +557,22 @@ class ErrorGates:
         poller = select.poll()
         poller.register(control, select.POLLIN)
         poller.register(stop, select.POLLIN)
-        seen: dict[ErrorGate, int | None] = {}
+        seen: dict[ErrorGate, tuple[int | None, int | None]] = {}
         while stop not in dict(poller.poll(0)):
             dm.arm_poll(control)
             counts = dm_events.event_counts(control, ERROR_GATE_PREFIX)
             with self._lock:
-                before, seen = seen, {x: counts.get(x.device.name) for x in self._gates.values()}
-            for gate, count in seen.items():
-                if count is None or count != before.get(gate):
-                    try:
+                gates = list(self._gates.values())
+            before, seen = seen, {}
+            for gate in gates:
+                own, guard = counts.get(gate.device.name), counts.get(gate.device.guard.device.name)
+                own_before, guard_before = before.get(gate, (None, None))
+                with suppress(DriverError):  # Unless it is being removed, it is checked again.
+                    if own is None or own != own_before:
                         gate.check_paths()
-                    except DriverError:  # Unless the gate is being removed, it is checked again.
-                        seen[gate] = None
+                    if guard is None or guard != guard_before:
+                        gate.check_guard()
+                    seen[gate] = own, guard
             # One listing then serves all the events that arrive in a burst.
             time.sleep(len(seen) * _EVENT_PAUSE_PER_GATE_S)
             poller.poll()

@@ -1,4 +1,4 @@
-"""The device-mapper table with which a member's data is read from a mirror's disk."""
+"""The tables of an error gate's shim, with one that reads a member's data from a mirror's disk."""
 
 from dataclasses import dataclass
 
@@ -16,15 +16,20 @@ class Redirect:
     source: tuple[int, int]  # the major and minor number of the mirror's disk
     source_offset_sectors: int
 
-    def targets(self, disk: str, disk_sectors: int) -> Targets:
-        """dm-delay is the one stock target that can send reads and writes to different disks."""
+    def targets(self, disk: str, guard: str, disk_sectors: int) -> Targets:
         start = self.data_offset_sectors
         reads = f"{self.source[0]}:{self.source[1]} {self.source_offset_sectors} 0"
         targets = [
-            (start, "linear", f"{disk} 0"),
+            guarded_target(disk, guard, start),
             (self.size_sectors, "delay", f"{reads} {disk} {start} 0"),
         ]
         return extended(targets, disk, disk_sectors)
+
+
+def guarded_target(disk: str, guard: str, sectors: int) -> tuple[int, str, str]:
+    """Return a target that sends only the writes to `guard`, and reads and flushes to the disk.
+    dm-delay is the one stock target that can tell them apart."""
+    return sectors, "delay", f"{disk} 0 0 {guard} 0 0 {disk} 0 0"
 
 
 def extended(targets: Targets, disk: str, disk_sectors: int) -> Targets:

@@ -4,6 +4,9 @@ Guarantee: md sees no path error of a mirrored member's write until no node uses
 Otherwise md would acknowledge writes that miss a disk from which other nodes still read.
 
 * A path error closes the gate (`OUTAGE`), which retries the I/O whenever the disk answers a probe.
+* md sees a rejected data write, and blocks it. But it drops the member once its list of bad blocks
+  is full, so the first such write closes the gate too (`REJECTING`). A rejected bitmap write counts
+  as a path error (`guard.py`).
 * A committed failure keeps the gate closed (`ISOLATED`). md gets the errors only after the other
   nodes have closed their gates too (`RELEASED`). No transition leads back from these two phases.
 * Only a last copy passes errors without a commit (`PASSING_ERRORS`, `FAILING`). It has no mirror on
@@ -31,6 +34,7 @@ class GatePhase(Enum):
     IN_USE = auto()
     OUTAGE = auto()
     RETRYING = auto()
+    REJECTING = auto()  # A mirrored member has rejected a data write, and its failure is proposed.
     PASSING_ERRORS = auto()  # The only copy is reachable, and the requests that it rejects fail.
     FAILING = auto()  # The only copy is unreachable, and the policy is to fail its I/O.
     INHERITED = auto()  # An earlier daemon left the error gate closed. The next commit decides.
@@ -42,6 +46,8 @@ class GateEvent(Enum):
     PATH_ERROR = auto()
     PROBE_ANSWERED = auto()
     RETRY_SUCCEEDED = auto()
+    WRITE_REJECTED = auto()
+    MEMBER_STAYS = auto()
     LAST_COPY_REJECTS_IO = auto()
     ERRORS_PASSED_TO_MD = auto()
     LAST_COPY_UNREACHABLE = auto()
@@ -59,22 +65,27 @@ class GatePosition(Enum):
 
 
 _COMMITTED_FAULTY_TRANSITION = {GateEvent.COMMITTED_FAULTY: GatePhase.ISOLATED}
+_MIRROR_TRANSITIONS = {
+    GateEvent.WRITE_REJECTED: GatePhase.REJECTING,
+    **_COMMITTED_FAULTY_TRANSITION,
+}
 _LAST_COPY_TRANSITIONS = {
     GateEvent.LAST_COPY_REJECTS_IO: GatePhase.PASSING_ERRORS,
     GateEvent.LAST_COPY_UNREACHABLE: GatePhase.FAILING,
 }
 TRANSITIONS: Final[dict[GatePhase, dict[GateEvent, GatePhase]]] = {
-    GatePhase.IN_USE: {GateEvent.PATH_ERROR: GatePhase.OUTAGE, **_COMMITTED_FAULTY_TRANSITION},
+    GatePhase.IN_USE: {GateEvent.PATH_ERROR: GatePhase.OUTAGE, **_MIRROR_TRANSITIONS},
     GatePhase.OUTAGE: {
         GateEvent.PROBE_ANSWERED: GatePhase.RETRYING,
         **_LAST_COPY_TRANSITIONS,
-        **_COMMITTED_FAULTY_TRANSITION,
+        **_MIRROR_TRANSITIONS,
     },
     GatePhase.RETRYING: {
         GateEvent.PATH_ERROR: GatePhase.OUTAGE,
         GateEvent.RETRY_SUCCEEDED: GatePhase.IN_USE,
-        **_COMMITTED_FAULTY_TRANSITION,
+        **_MIRROR_TRANSITIONS,
     },
+    GatePhase.REJECTING: {GateEvent.MEMBER_STAYS: GatePhase.OUTAGE, **_COMMITTED_FAULTY_TRANSITION},
     GatePhase.PASSING_ERRORS: {
         GateEvent.ERRORS_PASSED_TO_MD: GatePhase.IN_USE,
         **_COMMITTED_FAULTY_TRANSITION,
@@ -91,12 +102,19 @@ POSITION_BY_PHASE: Final = {
     GatePhase.IN_USE: GatePosition.OPEN,
     GatePhase.OUTAGE: GatePosition.CLOSED,
     GatePhase.RETRYING: GatePosition.RETRY,
+    GatePhase.REJECTING: GatePosition.CLOSED,
     GatePhase.PASSING_ERRORS: GatePosition.PASS_ERRORS,
     GatePhase.FAILING: GatePosition.FAIL_IO,
     GatePhase.INHERITED: GatePosition.CLOSED,
     GatePhase.ISOLATED: GatePosition.CLOSED,
     GatePhase.RELEASED: GatePosition.FAIL_IO,
 }
+_OUTAGE_PHASES: Final = (
+    GatePhase.OUTAGE,
+    GatePhase.RETRYING,
+    GatePhase.REJECTING,
+    GatePhase.PASSING_ERRORS,
+)
 INITIAL_PHASE_BY_POSITION: Final = {
     GatePosition.OPEN: GatePhase.IN_USE,
     GatePosition.CLOSED: GatePhase.INHERITED,
@@ -153,13 +171,15 @@ class GateState:
 
     @property
     def in_outage(self) -> bool:
-        return self.phase in (GatePhase.OUTAGE, GatePhase.RETRYING, GatePhase.PASSING_ERRORS)
+        return self.phase in _OUTAGE_PHASES
 
     def apply(self, event: GateEvent, now_ms: int) -> bool:
         """Apply `event`. Return False if the current phase has no transition for it."""
         phase = TRANSITIONS[self.phase].get(event)
-        if phase is None:
+        if phase is None or (phase is GatePhase.REJECTING and self.is_leaving_array):
             return False
+        if event in (GateEvent.WRITE_REJECTED, GateEvent.MEMBER_STAYS):
+            self.failure_reported = event is GateEvent.WRITE_REJECTED
         if phase is GatePhase.OUTAGE:
             self.retried = self.phase is GatePhase.RETRYING
             self.outage_start_ms = self.outage_start_ms if self.retried else now_ms

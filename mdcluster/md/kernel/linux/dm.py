@@ -50,7 +50,10 @@ class DmDevice:
         """Replace the table and resume. Waits for the I/O that is in flight below the device."""
         self.set_targets([(sectors, target, arguments)])
 
-    def set_targets(self, targets: Sequence[tuple[int, str, str]]) -> None:
+    def set_targets(
+        self, targets: Sequence[tuple[int, str, str]], *, may_requeue: bool = True
+    ) -> None:
+        """Unless `may_requeue`, the old targets fail the requests that they hold."""
         table, start = b"", 0
         for sectors, target, arguments in targets:
             text = arguments.encode() + bytes(8 - len(arguments) % 8)
@@ -58,7 +61,7 @@ class DmDevice:
             table += _TARGET_SPEC.pack(start, sectors, 0, length, target.encode()) + text
             start += sectors
         _call(_LOAD, self.name, table, targets=len(targets))
-        self.resume()
+        self.resume(may_requeue=may_requeue)
 
     def clear_inactive_table(self) -> None:
         """Drop the table of an interrupted `set_table`, which `resume` would activate."""
@@ -68,8 +71,9 @@ class DmDevice:
         """Make new I/O wait, and return when the I/O in flight has ended."""
         _call(_SUSPEND, self.name, flags=_SUSPENDED | _SKIP_LOCKFS)
 
-    def resume(self) -> None:
-        _call(_SUSPEND, self.name, flags=_SKIP_LOCKFS | _NOFLUSH, cookie=_UDEV_COOKIE)
+    def resume(self, *, may_requeue: bool = True) -> None:
+        flags = _SKIP_LOCKFS | (_NOFLUSH if may_requeue else 0)
+        _call(_SUSPEND, self.name, flags=flags, cookie=_UDEV_COOKIE)
 
     def message(self, text: str) -> None:
         _call(_MESSAGE, self.name, bytes(8) + text.encode() + b"\0")

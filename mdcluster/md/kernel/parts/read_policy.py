@@ -13,8 +13,9 @@ from mdcluster.md.kernel.parts.admission import WriteAdmission
 from mdcluster.md.kernel.parts.freezer import Freezer
 from mdcluster.md.kernel.parts.suspended_ranges import SuspendedRanges
 
-READ_ERRORS_MAX: Final = 20
-"""md's default for `max_read_errors` (MD_DEFAULT_MAX_CORRECTED_READ_ERRORS in md.c)."""
+READ_ERRORS_MAX: Final = 2**31 - 1
+"""The highest `max_read_errors`. Beyond that limit md would drop a member on this host alone, so
+`bad_sectors/rewrites.py` counts the errors instead."""
 
 
 @dataclass(eq=False)
@@ -84,7 +85,7 @@ class ReadPolicy:
     @property
     def uses_failfast(self) -> bool:
         """Whether members have md's `failfast` flag, so that even a sync read error fails them."""
-        return self._ignores_max_read_errors and not self.md_repairs_reads
+        return self.ignores_max_read_errors and not self.md_repairs_reads
 
     @property
     def md_repairs_reads(self) -> bool:
@@ -93,7 +94,7 @@ class ReadPolicy:
         return all(m.gate for m in self.table.members_with_role) or self.table.lacks_redundancy
 
     @property
-    def _ignores_max_read_errors(self) -> bool:
+    def ignores_max_read_errors(self) -> bool:
         """Whether this is a raid1 before Linux 6.8, which ignores `max_read_errors`. `failfast` is
         the substitute, but it lets failed writes complete unless the member is write-mostly."""
         return self.md.state.level == 1 and kernel_version() < (6, 8)
@@ -107,7 +108,7 @@ class ReadPolicy:
             # A faulty member keeps the `failfast` flag that `_disable_read_repair` has set.
             if not (member.failed and "faulty" in member.dir.flags):
                 member.set_flag(
-                    "failfast", "failfast", on=self._ignores_max_read_errors and not repairs
+                    "failfast", "failfast", on=self.ignores_max_read_errors and not repairs
                 )
 
     def clear_resync_start(self) -> None:

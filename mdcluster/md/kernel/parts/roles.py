@@ -67,7 +67,7 @@ class MemberRoles:
         if gates and (self.table.uses_error_gates or is_held_only_by_redirects(number)):
             for unknown in filter(_is_gate, self.table.unknown_devices):
                 self._remove_unknown_device(unknown)
-            member.gate = gates.create(Disk(path, number))
+            member.gate = gates.create(Disk(path, number), entry.data_offset_sectors)
             member.dir = member_dir = self.md.member_dir(member.md_major_minor)
         number = member.md_major_minor
         try:

@@ -1,6 +1,8 @@
 """Changes to the shape of a running kernel array: its roles, its size and its bitmap."""
 
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -129,12 +131,24 @@ class ArrayShape:
         if outdated := [
             x for x in gates if x.device.is_smaller_than_disk or x.device.drops_flushes
         ]:
-            with self.ranges.all_suspended():
-                self.md.wait_until(
-                    lambda: self.table.is_idle_and_healthy, "md did not finish its writes"
-                )
+            with self._writes_drained():
                 for gate in outdated:
                     gate.reload()
+
+    def add_guards(self) -> None:
+        self.takeover.save()  # From now on, an older release must not take the gates over.
+        with self._writes_drained():
+            for member in self.table.unguarded_members:
+                assert member.gate is not None
+                member.gate.add_guard(member.entry.data_offset_sectors)
+
+    @contextmanager
+    def _writes_drained(self) -> Iterator[None]:
+        with self.ranges.all_suspended():
+            self.md.wait_until(
+                lambda: self.table.is_idle_and_healthy, "md did not finish its writes"
+            )
+            yield
 
     def _capacity_sectors(self, member: AttachedMember) -> int:
         disk = self.md.root / "dev/block" / f"{member.disk_number[0]}:{member.disk_number[1]}"

@@ -39,7 +39,7 @@ from mdcluster.md.kernel.bad_sectors.hidden_data import HiddenDataProbe
 from mdcluster.md.kernel.bad_sectors.rewrites import Rewrites
 from mdcluster.md.kernel.device.array_device import RECHECK_DELAY_S
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
-from mdcluster.md.kernel.error_gates.state import GatePhase
+from mdcluster.md.kernel.error_gates.state import GateEvent, GatePhase
 from mdcluster.md.kernel.linux.sysfs import READ_BYTES_MAX
 from mdcluster.md.kernel.parts.read_errors import failed_reads, kernel_log
 from mdcluster.md.kernel.poll_thread import POLL_MS, PollThread, Subscribe
@@ -52,6 +52,7 @@ FIRST_RETRY_MS: Final = 1
 _POLL_AFTER_FAILURE_S: Final = 30
 """md announces a bad block before it blocks the writes (md.c, rdev_set_badblocks). If the block was
 already acknowledged, a check at that moment finds nothing, and no further notification follows."""
+_BLOCKED_WRITE: Final = "a write failed and is blocked"
 _HEALTHY_PATTERNS: Final = {
     "state": re.compile(rb"(?!.*(faulty|blocked|write_error))"),
     "unacknowledged_bad_blocks": re.compile(rb"\s*$"),
@@ -231,6 +232,8 @@ class ArrayWatcher:
                     self.wake()  # The polls had ended, and a transition may hide a new failure.
                 continue
             why, kind = failure
+            if kind is FailureKind.NONE:
+                self._close_gate_if_rejecting(member)
             report = (member, kind, count)
             if self._reported_failures.get(member.device) != report:
                 self._reported_failures[member.device] = report
@@ -238,6 +241,12 @@ class ArrayWatcher:
                 if kind is FailureKind.MISSED_WRITES and member.gate:
                     self._report_failed_reads(member)
                 self._report_failure(member.device, why, kind)
+
+    def _close_gate_if_rejecting(self, member: AttachedMember) -> None:
+        with contextlib.suppress(DriverError):  # The member is being removed.
+            gate = member.gate
+            if gate and "write_error" in member.dir.flags and all(gate.list_mirrors()):
+                gate.handle(GateEvent.WRITE_REJECTED)
 
     def _report_failed_reads(self, member: AttachedMember) -> None:
         """Report the sectors of failed reads, or the sync window if `failfast` left no log."""
@@ -271,6 +280,8 @@ class ArrayWatcher:
             return text, FailureKind.REWRITTEN
         if status.faulty:
             return "the kernel has set it faulty", FailureKind.MISSED_WRITES
+        if member.gate_phase is GatePhase.REJECTING:
+            return _BLOCKED_WRITE, FailureKind.NONE
         if member.gate and member.gate.state.failure_reported:
             text = f"its I/O has failed for {member.gate.state.policy.retry_ms / 1000:g} s"
             return (
@@ -284,10 +295,7 @@ class ArrayWatcher:
         ):
             answers = member.gate is not None and member.gate_phase is not GatePhase.FAILING
             refused = answers and self._array.table.is_last_in_sync_copy(member)
-            return (
-                "a write failed and is blocked",
-                FailureKind.REFUSED if refused else FailureKind.NONE,
-            )
+            return _BLOCKED_WRITE, FailureKind.REFUSED if refused else FailureKind.NONE
         if gone:  # md would notice only at the next request, and a spare gets no requests.
             return "the device is gone", FailureKind.NONE
         return None

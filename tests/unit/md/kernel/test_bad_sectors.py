@@ -53,7 +53,10 @@ def mirror(tmp_path, monkeypatch):
     members[0].dir.errors = 8
     array = SimpleNamespace(
         md=SimpleNamespace(geometry=MIRROR, state=state(), dir=Counter(name="md_a")),
-        table=SimpleNamespace(members_with_role=members, in_sync_members=members),
+        table=SimpleNamespace(
+            members_with_role=members, in_sync_members=members, lacks_redundancy=False
+        ),
+        reads=SimpleNamespace(ignores_max_read_errors=False),
         bad_blocks=Mock(sync_window=None, counted_in_sync=set()),
     )
     return rewrites.Rewrites(array, repairs.append), members[0], log, repairs
@@ -115,6 +118,23 @@ def test_a_rewrite_that_has_undone_a_write_fails_the_member(mirror, tmp_path):
     member(tmp_path, 1, b"n" * SIZE * 512)
     verifier.verify()
     assert (verifier.diverged, repairs) == ({first}, [])
+
+
+@pytest.mark.parametrize(
+    ("gap_s", "is_last", "fails"), [(1, False, True), (1, True, False), (200, False, False)]
+)
+def test_a_member_with_too_many_rewrites_in_an_hour_fails(
+    mirror, monkeypatch, gap_s, is_last, fails
+):
+    verifier, first, log, _ = mirror
+    verifier._array.table.lacks_redundancy = is_last
+    for count in range(1, rewrites.REWRITES_MAX + 2):
+        assert not verifier.diverged
+        clock = Mock(monotonic=Mock(return_value=count * gap_s))
+        monkeypatch.setattr(rewrites, "time", clock)
+        log[:], first.dir.errors = [REWRITTEN.replace("6,7,", f"6,{count},")], 8 * count
+        verifier.verify()
+    assert verifier.diverged == ({first} if fails else set())
 
 
 @pytest.mark.parametrize("was_in_flight", [False, True])

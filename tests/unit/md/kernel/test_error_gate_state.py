@@ -53,6 +53,22 @@ def test_md_gets_errors_only_after_all_nodes_dropped_the_member_or_for_the_last_
             )
 
 
+def test_a_rejected_write_closes_the_gate_until_the_cluster_has_decided():
+    gate = GateState(GatePolicy(RETRY_MS))
+    gate.apply(GateEvent.WRITE_REJECTED, 0)
+    for event in GateEvent.PROBE_ANSWERED, GateEvent.COMMITTED_IN_USE, GateEvent.PATH_ERROR:
+        gate.apply(event, 1)
+        assert gate.position is GatePosition.CLOSED and gate.failure_reported
+    gate.apply(GateEvent.MEMBER_STAYS, 2)
+    assert gate.event_after_probe(3, reachable(3, 3), is_last=True) is GateEvent.PROBE_ANSWERED
+    assert not gate.failure_reported
+
+
+def test_a_node_that_leaves_keeps_a_rejecting_members_gate_open():
+    gate = GateState(GatePolicy(), is_leaving_array=True)
+    assert not gate.apply(GateEvent.WRITE_REJECTED, 0)
+
+
 @pytest.mark.parametrize(
     ("now_ms", "mirrors", "due"),
     [

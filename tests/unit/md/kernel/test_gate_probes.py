@@ -82,7 +82,7 @@ def test_an_old_probe_does_not_fail_the_io_of_a_last_copy(monkeypatch, has_retur
         monkeypatch.setattr(module, "Routine", Mock())
         monkeypatch.setattr(module, "monotonic_ms", clock_ms)
     monkeypatch.setattr(gates_module, "is_reachable", answers)
-    device = Mock(member_is_gone=False, redirects_reads=False)
+    device = Mock(member_is_gone=False, redirects_reads=False, guard=Mock(is_tripped=False))
     policy = GatePolicy(RETRY_MS, queue_if_no_path=False)
     gate = ErrorGate(Disk("/dev/x", (7, 1)), device, policy, GatePosition.OPEN)
     gate.is_last_copy = lambda: True

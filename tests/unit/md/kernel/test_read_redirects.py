@@ -165,12 +165,12 @@ def test_only_a_refusal_by_the_kernel_is_final(error, is_retried):
 
 def test_only_reads_of_the_data_go_to_the_mirror():
     redirect = Redirect(2048, 8192, (8, 16), 4096)
-    assert redirect.targets("8:0", 10248) == [
-        (2048, "linear", "8:0 0"),
+    assert redirect.targets("8:0", "253:1", 10248) == [
+        (2048, "delay", "8:0 0 0 253:1 0 0 8:0 0 0"),
         (8192, "delay", "8:16 4096 0 8:0 2048 0"),
         (8, "linear", "8:0 10240"),
     ]
-    assert len(redirect.targets("8:0", 10240)) == 2
+    assert len(redirect.targets("8:0", "253:1", 10240)) == 2
 
 
 def test_the_next_daemon_takes_no_other_deleted_disk_for_a_deleted_source():
@@ -193,7 +193,7 @@ def test_two_disks_answer_as_soon_as_each_has():
 def test_a_reload_does_not_bring_back_a_redirect_that_ends_meanwhile(monkeypatch):
     monkeypatch.setattr(GateDevice, "member_sectors", 16)
     device, shim = GateDevice((8, 0)), Mock()
-    device._linear_shim, device.redirects_reads = shim, True
+    device._shim, device.redirects_reads = shim, True
     device._reset_park_device = device.load_table = Mock()
     with ThreadPoolExecutor() as pool:
 
@@ -203,4 +203,5 @@ def test_a_reload_does_not_bring_back_a_redirect_that_ends_meanwhile(monkeypatch
 
         shim.targets = read_table
         device.reload()
-    assert [name for name, *_ in shim.method_calls] == ["set_targets", "set_table"]
+    assert [name for name, *_ in shim.method_calls] == ["set_targets", "set_targets"]
+    assert shim.set_targets.call_args.args == ([(16, "delay", "8:0 0 0 8:0 0 0 8:0 0 0")],)

@@ -221,6 +221,7 @@ def hiding():
     parts.md.rejects_writes = parts.table.has_path_outage = parts.reads.pinned = False
     parts.reads.configure_mock(uses_failfast=False, avoided_members=frozenset())
     parts.table.configure_mock(members={}, has_closed_gate=False, pending_failure=lambda: None)
+    parts.table.unguarded_members = []
     parts.bad_blocks.hiding_members = frozenset({"first"})
     return parts
 
