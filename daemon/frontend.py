@@ -22,6 +22,7 @@ from mdcluster.daemon.live_config import LiveConfig
 from mdcluster.daemon.mdstat.publisher import MdstatCopy
 from mdcluster.daemon.monitors.carrier import report_carrier
 from mdcluster.daemon.monitors.shared_disks import report_shared_disks
+from mdcluster.daemon.monitors.write_caches import CacheKeeper
 from mdcluster.daemon.node_verbs import NodeVerbs
 from mdcluster.daemon.startup import ClusterNetwork, Core, EffectHandlers
 from mdcluster.fence.watchdog.pretimeout import kept_pretimeout_text
@@ -180,6 +181,9 @@ class Frontend:
         owned.push_async_callback(server.close)
         owned.push_async_callback(mdstat.close)
         hosts, feed = [host for host, _ in peers.mesh.addresses], runtime.feed
+        caches = CacheKeeper(
+            disks.access.arrays, disks.registry.path_of, lambda: live.settings.quorum.disk
+        )
         monitors: dict[str, Callable[[], Awaitable[None]]] = {
             "mdstat copy": mdstat.run,
             "fork monitor": forks.run,
@@ -191,6 +195,7 @@ class Frontend:
             "carrier monitor": partial(report_carrier, hosts, feed),
             "clone monitor": partial(log_clones, disks, name),
             "NVMe monitor": self._nvme.run,
+            "write cache monitor": caches.run,
         }
         for task_name, work in monitors.items():
             owned.callback(start_monitor(task_name, work).cancel)

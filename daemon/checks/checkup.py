@@ -24,6 +24,7 @@ from mdcluster.core.view import NodeView
 from mdcluster.daemon.checks import voting_only
 from mdcluster.daemon.checks.advice import daemon_advice, takeover_advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
+from mdcluster.daemon.checks.write_caches import cache_dangers
 from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.fence.agent.power import query_power_state
 from mdcluster.fence.agent.power_survey import survey_power
@@ -146,6 +147,9 @@ class NodeChecker:
         advised = await self._check_in_thread(
             Topic.PATHS, lambda: [*advice, *takeover_advice(settings, moving, level)]
         )
+        known = {scan.device: scan.path for scan in scans if scan.device}
+        dangers = cache_dangers(states, known, self._view().cluster)
+        found += await self._check_in_thread(Topic.CACHES, partial(list, dangers))
         return tuple(members), found, [*role, *advised]
 
     async def _check_power(self, settings: Settings) -> tuple[PowerStatus, ...]:

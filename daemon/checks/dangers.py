@@ -23,6 +23,7 @@ from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, array_states, is_cluster_entry
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.daemon.checks.write_caches import cache_dangers
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
 from mdcluster.runtime.journal.store import StoreError, read_entries
 
@@ -42,7 +43,9 @@ class NodeFacts:
 
 
 # A check in a lower layer takes only what it needs, as in `lambda node: check(node.settings)`.
-CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = ()
+CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = (
+    lambda node: cache_dangers(node.arrays, node.member_paths, node.cluster),
+)
 
 
 def find_dangers(

@@ -11,9 +11,8 @@ from mdcluster.core.model.cures import mdcadm
 from mdcluster.fence import checks
 from mdcluster.fence.build import host_fencing_problems
 from mdcluster.fence.stall import longest_stall_ms, stall_warnings
-from mdcluster.host.blockdev import disks_below, read_attribute, sysfs_dir, write_cache_mode
+from mdcluster.host.blockdev import read_attribute
 from mdcluster.md.kernel.device.array_device import (
-    OLDEST_KERNEL_SERIES,
     TESTED_KERNELS,
     kernel_version,
 )
@@ -29,7 +28,6 @@ CHRONY_CONFIG_GLOBS: Final = (
 )
 CHRONY_DEFAULT_SLEW_PPM: Final = 83333.333
 """chronyd's default `maxslewrate`: how far it may change the clock's rate (chrony.conf(5))."""
-FIRST_KERNEL_WITH_FLUSH_BUG: Final = (6, 12)
 FIX: Final = mdcadm("--doctor", "--fix")
 
 
@@ -55,7 +53,6 @@ def findings(
     if settings.driver.kind == "kernel":
         yield from errors(Topic.HOST, *_error_gate_problems(settings))
         yield from warnings(Topic.HOST, *_kernel_panic_warnings(settings))
-        yield from warnings(Topic.CACHES, *_write_cache_warnings(settings))
         yield from warnings(Topic.VERSIONS, *_untested_kernel_warnings())
 
 
@@ -104,35 +101,6 @@ def likely_members(settings: Settings) -> list[str]:
     """Return the known members or, if there are none yet, the devices named in the settings."""
     named = [pattern for pattern in settings.driver.members if pattern != PARTITIONS]
     return known_members(settings) or list(candidate_paths(named))
-
-
-def _write_cache_warnings(settings: Settings) -> Iterator[str]:
-    """Warn about write-back caches. The kernel's `md_flush_request` can issue a write without
-    waiting for the flush that must precede the write."""
-    since = ".".join(map(str, FIRST_KERNEL_WITH_FLUSH_BUG))
-    if paths := with_unsafe_cache(likely_members(settings)):
-        yield (
-            f"volatile write cache on {', '.join(paths)}: since Linux {since}, and in older vendor "
-            "kernels, md does not wait for "
-            "the flush that precedes a journal commit, so a power cut of the storage can corrupt "
-            f"a file system; switch the cache off (for SCSI members: {FIX}), or "
-            "see RISKS.md for other cures"
-        )
-
-
-def with_unsafe_cache(paths: list[str]) -> list[str]:
-    # Only this kernel series is known to be safe. Vendors may have backported the flaw to others.
-    is_safe = kernel_version() == OLDEST_KERNEL_SERIES
-    return [] if is_safe else [path for path in paths if _has_volatile_cache(path)]
-
-
-def _has_volatile_cache(path: str) -> bool:
-    device = sysfs_dir(path)
-    # A multipath map and its partitions show the paths' former mode until they are reloaded.
-    paths = disks_below(device) if device and "mpath-" in read_attribute(device, "dm/uuid") else []
-    if {write_cache_mode(one) for one in paths} == {"write through"}:
-        return False
-    return device is not None and write_cache_mode(device) == "write back"
 
 
 def _clock_slew_problems(drift_ppm: int) -> Iterator[str]:

@@ -7,11 +7,11 @@ from mdcluster.config.settings import Settings
 from mdcluster.control.remedies import Offers, RemedyOffer
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.advice import manual_advice
-from mdcluster.daemon.checks.host import known_members, likely_members, with_unsafe_cache
+from mdcluster.daemon.checks.host import known_members, likely_members
 from mdcluster.daemon.tuning.apply import apply_fixes
 from mdcluster.daemon.tuning.command_timeouts import command_timeout_fixes
 from mdcluster.daemon.tuning.fix import Fix
-from mdcluster.daemon.tuning.kernel import cache_fixes, gate_fixes
+from mdcluster.daemon.tuning.kernel import gate_fixes
 from mdcluster.daemon.tuning.stalls import long_stalls, nvme_deletions
 from mdcluster.host import blockdev
 from mdcluster.members.discovery.device_scan import candidate_paths, scan_device
@@ -53,7 +53,3 @@ def _fixes(settings: Settings, members: list[str]) -> Iterator[tuple[str, Fix]]:
     if settings.driver.kind != "kernel":
         return
     yield from (("", fix) for fix in gate_fixes(host.ROOT))
-    for member in with_unsafe_cache(members):
-        device = blockdev.sysfs_dir(member)
-        for disk in blockdev.disks_below(device) if device else ():
-            yield from ((member, fix) for fix in cache_fixes(disk))

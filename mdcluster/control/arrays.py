@@ -234,6 +234,7 @@ class ArrayDetail(NamedTuple):
     failures: tuple[FailureInfo, ...] = ()  # of the members that are faulty or have failed lately
     failover: FailoverInfo | None = None
     unfinished: UnfinishedInfo | None = None
+    protected_cache: tuple[str, ...] = ()  # UUIDs of the members whose cache is declared protected
 
 
 class MdstatArray(NamedTuple):

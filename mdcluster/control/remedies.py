@@ -10,7 +10,6 @@ MULTIPATH_TIMEOUT_S: Final = 5  # multipathd's own default
 class HostRemedy(StrEnum):
     """A kind of change to a host. The administrator consents to each kind separately."""
 
-    CACHE = "cache"
     TRANSPORT = "transport"
     PATH_TIMEOUT = "path-timeout"
     QUEUEING = "queueing"

@@ -157,6 +157,7 @@ class CreateArgs(NamedTuple):
     set_name: str = ""  # the name for the superblocks, if not `name`
     exclusive: bool = False  # True runs the array on one node at a time, at first on this node.
     write_mostly: tuple[str, ...] = ()  # the subset of `devices` to mark write-mostly
+    protected_cache: tuple[str, ...] = ()  # the devices whose write cache survives a power cut
 
 
 class AdoptArgs(NamedTuple):
@@ -167,6 +168,7 @@ class AdoptArgs(NamedTuple):
     name: str | None = None  # overrides the name in the superblocks
     force: bool = False  # True accepts members of a defunct cluster.
     clone: bool = False  # True makes a new array `name` of storage snapshots of cluster members.
+    protected_cache: tuple[str, ...] = ()  # the devices whose write cache survives a power cut
 
 
 class ReleaseArgs(NamedTuple):
@@ -259,6 +261,7 @@ class GrowArgs(NamedTuple):
     bitmap: str | None = None  # "internal" or "none"; cannot be combined with another change
     bitmap_chunk_sectors: int | None = None  # Given alone, it recreates the existing bitmap.
     accept_risk: tuple[str, ...] = ()  # the array, to shrink it or to raise its block size
+    protected_cache: tuple[str, ...] = ()  # the devices whose write cache survives a power cut
 
 
 class MemberArgs(NamedTuple):
@@ -295,6 +298,8 @@ class ManageArgs(NamedTuple):
     write_mostly: tuple[str, ...] = ()  # added or re-added devices to mark write-mostly
     readwrite: tuple[str, ...] = ()  # re-added devices whose write-mostly flag is cleared
     accept_risk: tuple[str, ...] = ()  # the array, to raise its block size
+    protected_cache: tuple[str, ...] = ()  # the devices whose write cache survives a power cut
+    volatile_cache: tuple[str, ...] = ()  # the members for which that declaration is withdrawn
 
 
 class ManageResult(NamedTuple):

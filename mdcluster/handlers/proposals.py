@@ -92,6 +92,8 @@ class Proposals:
         if verb is Verb.ADOPT and requests[0].warning:
             plan = plan._replace(risks=(*plan.risks, requests[0].warning))
         risks = (*plan.risks, *await self._review(args, requests))
+        if note := await self._builder.switch_off_caches(verb, requests, dry_run=True):
+            risks = (*risks, note)
         plan = plan._replace(moves=self._lookout.moves(requests))
         return plan._replace(waits=tuple(map(self._node.with_paths, plan.waits)), risks=risks)
 
@@ -273,7 +275,10 @@ class Proposals:
         if proposal not in self._changes_by_proposal:
             left = self._without_committed_steps(args)
             requests = built or await self._builder.build_changes(verb, left)
-            if warnings := await self._review(args, requests):
+            warnings = await self._review(args, requests)
+            if note := await self._builder.switch_off_caches(verb, requests, dry_run=False):
+                warnings = [*warnings, note]
+            if warnings:
                 text = "; ".join(filter(None, (requests[-1].warning, *warnings)))
                 requests = (*requests[:-1], replace(requests[-1], warning=text))
             self._changes_by_proposal[proposal] = ((verb, args), requests)

@@ -1,4 +1,4 @@
-"""The SCSI and NVMe queries for which Linux has no ioctl. They block, or raise OSError."""
+"""The SCSI and NVMe commands for which Linux has no ioctl. They block, or raise OSError."""
 
 import ctypes
 import errno
@@ -9,7 +9,7 @@ import time
 RESPONSE_BYTES = 32 * 1024
 SG_IO = 0x2285
 SG_HEADER = struct.Struct("@iiBBHIPPPIIiPBBBBHHiII0P")
-SG_FROM_DEVICE = -3
+SG_NO_DATA, SG_TO_DEVICE, SG_FROM_DEVICE = -1, -2, -3
 # The positions in `SG_HEADER` of the target, host and driver statuses.
 SG_STATUS_INDEXES = (13, 17, 18)
 REPORT_CAPABILITIES = 2
@@ -24,20 +24,28 @@ COMMAND_ATTEMPTS = 4
 """How often a command is tried, because each pending SCSI UNIT ATTENTION fails one command."""
 _LBA_EXTENT = struct.Struct(">QIB3x")
 _LBA_STATUS_BYTES = 8 + 255 * _LBA_EXTENT.size
-_LBA_STATUS_TIMEOUT_S = 30
+SCSI_TIMEOUT_S = 30
 """This is Linux's default for reads. A shorter one would make it reset a LUN that is only slow."""
 _DEALLOCATED, _ANCHORED = 1, 2
+_SENSE_BYTES = 32
+_ILLEGAL_REQUEST = 5
+_DESCRIPTOR_SENSE_FORMATS = 0x72, 0x73
+_NVME_SET_FEATURES, _NVME_GET_FEATURES = 0x09, 0x0A
+
+
+class UnsupportedCommandError(OSError):
+    """A SCSI disk has answered that it does not support a command, or one of its fields."""
 
 
 def reserve_in(fd: int, action: int) -> bytes:
     request = struct.pack(">BB5xHx", 0x5E, action, RESPONSE_BYTES)
-    return _scsi_read(fd, "PERSISTENT RESERVE IN", request, RESPONSE_BYTES)
+    return scsi_read(fd, "PERSISTENT RESERVE IN", request, RESPONSE_BYTES)
 
 
 def lba_status(fd: int, block: int) -> list[tuple[int, bool]]:
     """Return adjacent extents from `block` on: the end of each, and whether it is unmapped."""
     request = struct.pack(">BBQI2x", 0x9E, 0x12, block, _LBA_STATUS_BYTES)
-    answer = _scsi_read(fd, "GET LBA STATUS", request, _LBA_STATUS_BYTES, _LBA_STATUS_TIMEOUT_S)
+    answer = scsi_read(fd, "GET LBA STATUS", request, _LBA_STATUS_BYTES, SCSI_TIMEOUT_S)
     return parse_lba_status(answer, block)
 
 
@@ -61,21 +69,51 @@ def reservation_report(fd: int, extended: int) -> bytes | None:
     return _nvme_read(fd, NVME_IOCTL_IO_CMD, NVME_REPORT, RESPONSE_BYTES, dwords)
 
 
-def _scsi_read(fd: int, name: str, request: bytes, length_bytes: int, timeout_s: int = 0) -> bytes:
+def get_feature(fd: int, selector: int) -> int | None:
+    """Return a feature of an NVMe controller, or None if it refuses. `selector` is dword 10."""
+    return _nvme_feature(fd, _NVME_GET_FEATURES, selector, 0)
+
+
+def set_feature(fd: int, selector: int, value: int) -> bool:
+    """Return whether the NVMe controller has accepted the value. `selector` is dword 10."""
+    return _nvme_feature(fd, _NVME_SET_FEATURES, selector, value) is not None
+
+
+def scsi_read(fd: int, name: str, request: bytes, length_bytes: int, timeout_s: int = 0) -> bytes:
+    return _scsi_command(fd, name, request, SG_FROM_DEVICE, bytes(length_bytes), timeout_s)
+
+
+def scsi_write(fd: int, name: str, request: bytes, data: bytes = b"") -> None:
+    _scsi_command(fd, name, request, SG_TO_DEVICE if data else SG_NO_DATA, data, SCSI_TIMEOUT_S)
+
+
+def _scsi_command(
+    fd: int, name: str, request: bytes, direction: int, payload: bytes, timeout_s: int
+) -> bytes:
     """No attempt begins after `timeout_s`. With 0, each has the kernel's limit of 60 s."""
     command = ctypes.create_string_buffer(request, len(request))
-    data = ctypes.create_string_buffer(length_bytes)
-    where = ctypes.addressof(data), ctypes.addressof(command)
-    fields = ord("S"), SG_FROM_DEVICE, len(command), 0, 0, len(data), *where, 0, 1000 * timeout_s
+    data = ctypes.create_string_buffer(payload, len(payload))
     end_s = time.monotonic() + timeout_s
     for _ in range(COMMAND_ATTEMPTS):
-        header = bytearray(SG_HEADER.pack(*fields, *[0] * 12))
+        sense = ctypes.create_string_buffer(_SENSE_BYTES)
+        where = map(ctypes.addressof, (data, command, sense))
+        fields = ord("S"), direction, len(command), len(sense), 0, len(data), *where
+        header = bytearray(SG_HEADER.pack(*fields, 1000 * timeout_s, *[0] * 12))
         fcntl.ioctl(fd, SG_IO, header)
         if not any(SG_HEADER.unpack(header)[index] for index in SG_STATUS_INDEXES):
             return data.raw
+        key_at = 1 if sense.raw[0] & 0x7F in _DESCRIPTOR_SENSE_FORMATS else 2
+        if sense.raw[key_at] & 0x0F == _ILLEGAL_REQUEST:
+            raise UnsupportedCommandError(errno.EIO, f"{name} has failed")
         if timeout_s and time.monotonic() >= end_s:
             break
     raise OSError(errno.EIO, f"{name} has failed")
+
+
+def _nvme_feature(fd: int, opcode: int, selector: int, value: int) -> int | None:
+    command = bytearray(NVME_COMMAND.pack(opcode, *[0] * 9, selector, value, *[0] * 6))
+    status = fcntl.ioctl(fd, _NVME_IOCTL_ADMIN_CMD, command)
+    return int(NVME_COMMAND.unpack(command)[-1]) if status == 0 else None
 
 
 def _nvme_read(

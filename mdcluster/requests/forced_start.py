@@ -5,6 +5,7 @@ returns as a new member, by a full recovery. This module does no I/O.
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 from uuid import uuid4
 
 from mdcluster.control.verbs import AssembleArgs
@@ -67,7 +68,8 @@ def _scans_by_device(state: ArrayState, scans: DeviceScans) -> dict[DeviceId, De
 def _as_new_member(member: Member, device: DeviceId, seen: DeviceScan) -> NewMember:
     room = member.data_offset_sectors, member.data_size_sectors
     path = seen.stable_path or seen.path
-    return NewMember(device, path, *room, site=member.site, write_mostly=member.write_mostly)
+    new = NewMember(device, path, *room, site=member.site, write_mostly=member.write_mostly)
+    return replace(new, protected_cache=member.protected_cache)
 
 
 def _trust_rank(seen: DeviceScan) -> tuple[bool, CommitVersion, bool, bool]:

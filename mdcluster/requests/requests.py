@@ -38,7 +38,7 @@ from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
 from mdcluster.metadata.superblock import ROLE_MAX
-from mdcluster.requests import build, snapshots
+from mdcluster.requests import build, snapshots, write_caches
 from mdcluster.requests.acceptance import is_accepted, require_acceptance
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.creation import create_or_replace
@@ -54,11 +54,13 @@ from mdcluster.requests.import_clone import import_clone
 from mdcluster.requests.names import find_array, find_member, replace_uuids_with_paths, reworded
 from mdcluster.requests.placement import MemberOptions, new_member_paths, with_placement
 from mdcluster.requests.scope import with_scope
+from mdcluster.scheduling.workers import Workers
 from mdcluster.status.failover.cures import adapt_refusal
 from mdcluster.status.views import array_states, connected_nodes, node_names
 
 _AddMemberArgs = verbs.CreateArgs | verbs.ManageArgs | MemberArgs | verbs.GrowArgs
 """The arguments of requests that may add members, each of which then needs a site."""
+_CacheArgs = verbs.CreateArgs | verbs.AdoptArgs | verbs.ManageArgs | verbs.GrowArgs
 
 
 class DeviceScanner(Protocol):
@@ -118,6 +120,7 @@ class RequestBuilder:
         self._devices = devices
         self._view = view
         self._now_s = now_s
+        self._cache_workers = Workers()
 
     async def build_changes(self, verb: Verb, args: Args) -> Changes:
         """Return the changes to propose, in order. Raise RequestError for an invalid request."""
@@ -136,8 +139,32 @@ class RequestBuilder:
         if verb not in (Verb.CREATE, Verb.RESOLVE_FORK):  # Those two add their own warnings.
             requests = tuple(map(self._with_loss_warning, requests))
         if isinstance(args, _AddMemberArgs):
-            return await self._with_placement(requests, args)
+            requests = await self._with_placement(requests, args)
+        if isinstance(args, _CacheArgs):
+            requests = await self._with_cache_declarations(requests, args)
         return requests
+
+    async def switch_off_caches(self, verb: Verb, requests: Changes, *, dry_run: bool) -> str:
+        """Prepare the new members, and return a note for the user. Raise RequestError if a cache
+        stays on. The members of a fork are not new, and their array must be able to start."""
+        if verb is Verb.RESOLVE_FORK:
+            return ""
+        return await write_caches.switch_off_new_caches(
+            requests, self._cache_workers, dry_run=dry_run
+        )
+
+    async def _with_cache_declarations(self, requests: Changes, args: _CacheArgs) -> Changes:
+        withdrawn = args.volatile_cache if isinstance(args, verbs.ManageArgs) else ()
+        if not (named := (*args.protected_cache, *withdrawn)):
+            return requests
+        if bad := [path for path in named if not path.startswith("/")]:
+            raise RequestError(f"{excerpt(bad[0])} is not an absolute device path")
+        scans = await self._devices.look(named)
+        declared = [(scans[path], path not in withdrawn) for path in dict.fromkeys(named)]
+        state = None
+        if isinstance(args, verbs.ManageArgs | verbs.GrowArgs):
+            state = find_array(self._array_states(), args.array)
+        return write_caches.with_declarations(requests, declared, state, self._known_paths)
 
     def _array_states(self) -> tuple[ArrayState, ...]:
         return array_states(self._view())

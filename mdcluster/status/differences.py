@@ -119,6 +119,7 @@ def differences(
         if old_word != new_word:
             yield f"{names.device(member.device)}: {old_word} -> {new_word}"
     yield from _site_differences(before, after, names)
+    yield from _cache_differences(before, after, names)
     for gone in known.values():
         yield f"{names.device(gone.device)}: {_member_text(gone)} -> not a member"
     yield from _array_differences(before, after, names)
@@ -128,6 +129,18 @@ def differences(
         )
     if checkpoints:
         yield from _property_difference("in sync up to", _resync_position, before, after)
+
+
+def _cache_differences(
+    before: ArrayState | None, after: ArrayState, names: DisplayNames
+) -> Iterator[str]:
+    was = (
+        {m.device: m.protected_cache for m in (*before.members, *before.removed)} if before else {}
+    )
+    for member in (*after.members, *after.removed):
+        if member.protected_cache != was.get(member.device, False):
+            kind = "protected" if member.protected_cache else "volatile"
+            yield f"{names.device(member.device)}: its write cache counts as {kind}"
 
 
 def _site_differences(

@@ -65,7 +65,7 @@ def _field_words(field: str, value: Any) -> Iterator[str]:
             yield value
         case "devices":
             yield from value
-        case "accept_risk":
+        case "accept_risk" | "protected_cache" | "volatile_cache":
             yield from (f"{option}={one}" for one in value)
         case "by":
             yield f"{option} {value}"

@@ -445,6 +445,7 @@ def _detail(
         ),
         sites=_site_infos(state),
         write_mostly=tuple(m.device for m in state.members if m.write_mostly),
+        protected_cache=tuple(m.device for m in state.members if m.protected_cache),
         snapshot=snapshot_info(view, state),
         failover=reports.info_of(view, state.uuid),
         exclusive=state.exclusive,

@@ -110,6 +110,10 @@ class Changes:
     def change_readwrite(self, array: str) -> changes.Change:
         return changes.SetReadonly(ArrayId(array), on=False)
 
+    def change_cache(self, array: str, device: str, kind: str) -> changes.Change:
+        """`cache r0 d1 protected|volatile`"""
+        return changes.SetProtectedCache(ArrayId(array), DeviceId(device), kind == "protected")
+
     def change_pause(self, array: str) -> changes.Change:
         return changes.SetPaused(ArrayId(array), on=True, now_s=1)
 

@@ -94,6 +94,7 @@ def entry_state(x: ArrayState | ClusterState) -> list[str]:
         f"{m.device} {m.state}"
         + (f" for {holders[m.role]}" if m.replacement else "")
         + (f" from {position(m.recovery_sectors)}" if m.recovery_sectors else "")
+        + " with a protected cache" * m.protected_cache
         for m in x.members
     )
     idle = "released" if x.released else "stopped"

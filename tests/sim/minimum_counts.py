@@ -80,6 +80,7 @@ COMMAND_MINIMUMS = {
     "SetExclusive": 0.1,
     "SetReadonly": 0.05,
     "SetPaused": 0.1,
+    "SetProtectedCache": 0.05,
     "FailMember": 0.3,
     "RemoveMember": 0.15,
     "AddMember": 0.3,

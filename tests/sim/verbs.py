@@ -22,6 +22,7 @@ _WORKLOAD_ACTIONS = (
     "stop_or_start_on_node",
     "start_or_cancel_scrub",
     "toggle_readonly_or_pause",
+    "toggle_protected_cache",
     "change_raid_disks",
     "resize",
     "toggle_bitmap",

@@ -31,6 +31,7 @@ from mdcluster.core.model.changes import (
     ReplaceMember,
     SetBitmap,
     SetPaused,
+    SetProtectedCache,
     SetRaidDisks,
     SetReadonly,
     SetSize,
@@ -599,6 +600,13 @@ class Workload:
             )
         else:
             self.submit_command(SetPaused(state.uuid, not state.paused_since_s, 1_700_000_000))
+
+    def toggle_protected_cache(self) -> None:
+        if state := self.array():
+            member = self.world.rng.choice((*state.members, *state.removed))
+            self.submit_command(
+                SetProtectedCache(state.uuid, member.device, not member.protected_cache)
+            )
 
     def end_maintenance(self) -> None:
         """Undo --readonly and --pause, and restart arrays that no voter is allowed to run."""

@@ -26,11 +26,10 @@ def test_recipe(lab, hosts):
     hosts.wait_for(node1, MOUNTED)
     before.verify(node1)
 
-    # One finding is expected: the lab's disks report a volatile cache.
     node2.run("mdcadm --doctor --json >/tmp/doctor", check=False, timeout_s=200)
     found = json.loads(node2.read_text("/tmp/doctor"))
     assert found["examined"] == ["node1", "node2"], found
-    assert {one["topic"] for one in found["findings"]} == {"caches"}, found
+    assert not found["findings"], found
     logs = shell(node2, "mdcadm --report /tmp/r.tgz; tar xOf /tmp/r.tgz --wildcards '*1/*.log'")
     assert "daemon_started" in logs and "md/raid1" in logs
     watch = shell(node2, "mdcadm --watch | sed '/d2: node1/q'")

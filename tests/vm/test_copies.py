@@ -90,6 +90,7 @@ def test_a_disk_with_4_kib_sectors_joins_and_becomes_the_last_copy(cluster):
     (disk,) = node.run(
         "modprobe loop; truncate -s 24M /run/4k; losetup -fb 4096 --show /run/4k"
     ).lines
+    node.run(f"echo write through >/sys/block/{disk.removeprefix('/dev/')}/queue/write_cache")
     node.run("mdcadm /dev/md/data --fail /dev/mapper/d2 --remove /dev/mapper/d2")
     assert "--force" in node.run(f"mdcadm /dev/md/data --add {disk}", check=False).err
     node.run(f"mdcadm /dev/md/data --add --force {disk}", timeout_s=TIMEOUT_S)
@@ -109,7 +110,7 @@ def test_the_mdstat_file_stays_current_while_gates_hold_io(cluster, kernel):
     if kernel != "6.1":  # Its file takes no lock of the bitmap.
         cluster.until(lambda: node.run(is_blocked, check=False).ok, "md blocks its own file", 40)
     node.run("sleep 2; modprobe loop; truncate -s 24M /run/new; losetup /dev/loop0 /run/new")
-    node.spawn("create", "mdcadm -CR /dev/md/new -l1 -n2 /dev/loop0 missing")
+    node.spawn("create", "mdcadm -CR new -l1 -n2 --protected-cache=/dev/loop0 /dev/loop0 missing")
     cluster.until(lambda: "md_new" in node.read_text("/run/mdcluster/mdstat"), "it is listed")
 
 
@@ -126,6 +127,7 @@ def test_an_overwritten_member_of_a_busy_array_among_many_is_failed(cluster):
             level=1,
             raid_disks=2,
             devices=disks,
+            protected_cache=disks,
             assume_clean=True,
             run=True,
         )

@@ -34,17 +34,11 @@ multipath -q -v1 /dev/$disk; udevadm settle  # -q allows queueing without multip
 ln -s /dev/$(ls /sys/block/$disk/holders) /dev/mapper/scsi
 """
 PATHS = "/sys/bus/pseudo/devices/adapter*/host*/target*/*:0"
-SETTINGS = f"""
-cat {PATHS}/scsi_disk/*/cache_type /sys/class/iscsi_session/*/recovery_tmo \\
-    /sys/module/dm_multipath/parameters/queue_if*
+SETTINGS = """
+cat /sys/class/iscsi_session/*/recovery_tmo /sys/module/dm_multipath/parameters/queue_if*
 """
-UNSAFE = ["write back", "write back", "120", "30"]
-SAFE = ["write through", "write through", "15", "0"]
-RESET_WITH_CACHE_ON = f"""
-for path in {PATHS}; do echo write back | tee $path/scsi_disk/*/cache_type; done
-for path in {PATHS}; do sg_reset --device /dev/$(ls $path/block); sg_turs /dev/$(ls $path/block) ||:
-done
-"""
+UNSAFE = ["120", "30"]
+SAFE = ["15", "0"]
 NEW_NAMESPACE = """
 cd /sys/kernel/config/nvmet/subsystems/*/namespaces; mkdir 2
 printf /dev/mapper/d1 >2/device_path; echo 1 >2/enable
@@ -71,9 +65,7 @@ def attach_nvme(guest):
 
 
 def mdcadm(guest, words, code):
-    """Hide the kernel's version, so that the cure for caches is also offered on Linux 6.1."""
-    command = f"setarch --uname-2.6 mdcadm {words} --json"
-    done = guest.run(command, check=False, timeout_s=TIMEOUT_S)
+    done = guest.run(f"mdcadm {words} --json", check=False, timeout_s=TIMEOUT_S)
     print(done.out, done.err)
     assert done.rc == code
     return json.loads(done.out)
@@ -96,13 +88,10 @@ def test_scsi_cures_are_found_applied_and_kept(lab):
     assert "no_path_retry" in str(found["advice"]) and "recovery_tmo" in str(found["advice"])
     assert guest.run(SETTINGS).lines == UNSAFE
 
-    # Linux's iSCSI target refuses to switch its cache off, so only that warning may remain.
-    report = mdcadm(guest, "--doctor --fix --yes", 1)
-    assert report["text"].count("refuses cache_type") == 1
-    assert report["done"] == len(report["steps"]) - 1
+    report = mdcadm(guest, "--doctor --fix --yes", 0)
+    assert report["done"] == len(report["steps"])
     assert "timeouts" not in {one["topic"] for one in report["doctor"]["advice"]}
-    left = [(one["topic"], one["text"].count("/dev/")) for one in report["doctor"]["findings"]]
-    assert set(left) <= {("caches", 1)}
+    assert not report["doctor"]["findings"]
     assert guest.run(SETTINGS).lines == SAFE
     shell(guest, "dd if=/dev/urandom of=/dev/md_data bs=64k count=4 oflag=direct,sync")
     assert set(cluster.members().values()) == {"in_sync"}
@@ -111,8 +100,6 @@ def test_scsi_cures_are_found_applied_and_kept(lab):
     lab.start()
     attach_scsi(guest)
     assert guest.run(SETTINGS).lines == SAFE and not map_queues(guest)
-    shell(guest, RESET_WITH_CACHE_ON)
-    cluster.until(lambda: guest.run(SETTINGS).lines == SAFE, "the cache is off again")
 
 
 def test_nvme_is_in_the_plan_of_setup_and_its_cure_is_kept(lab):

@@ -6,6 +6,7 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from tests.cluster.support.images import assert_identical
+from tests.vm.cluster.caches import set_cache
 from tests.vm.cluster.gates import gate_name
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.lab import Disk, Guest, Lab
@@ -25,12 +26,6 @@ for disk in d1 d3; do
     echo write through >/sys/dev/block/$number/queue/write_cache
 done
 """
-# The disk itself changes its mode. The new table then passes that on, as `multipath -r` does.
-SET_CACHE = """
-echo "$1" >/sys/block/$(basename $(realpath /dev/disk/lab/$0))/cache_type
-dmsetup table $0 | dmsetup load $0
-dmsetup resume $0
-"""
 WRITE = "for n in 1 2 3; do dd if=/bin/sh of=/mnt/$0$n conv=fsync; done"
 pytestmark = pytest.mark.kernel("6.12")
 
@@ -42,6 +37,11 @@ def cluster(lab: Lab) -> Iterator[VmCluster]:
     made = VmCluster(lab, "")
     yield made
     print(made.logs(40))
+
+
+def options(*disks: str) -> str:
+    """The caches stay on, because a virtio disk without one gets no flushes."""
+    return " ".join(["--assume-clean", *(f"--protected-cache=/dev/mapper/{x}" for x in disks)])
 
 
 def lose_flushes(cluster: VmCluster, guest: Guest, array: str, good: str, bad: str) -> None:
@@ -61,12 +61,12 @@ def lose_flushes(cluster: VmCluster, guest: Guest, array: str, good: str, bad: s
 
 def test_a_gate_follows_a_cache_that_is_switched_on_later(lab, cluster):
     guest = lab["node1"]
-    guest.run(["sh", "-ec", SET_CACHE, "d1", "write through"])
+    set_cache(guest, "write through", "d1")
     cluster.start_all()
-    cluster.create("data", "d1", "d2", options="--assume-clean")
+    cluster.create("data", "d1", "d2", options=options("d1", "d2"))
     gate = f"/sys/block/$(dmsetup info -c --noheadings -o blkdevname {gate_name(guest, 'd1')})"
     assert guest.run(f"cat {gate}/queue/write_cache").out == "write through\n"
-    guest.run(["sh", "-ec", SET_CACHE, "d1", "write back"])
+    set_cache(guest, "write back", "d1")
     guest.run("dd if=/bin/sh of=/dev/md/data bs=4096 count=1 oflag=direct")
     cluster.until(lambda: "back" in guest.run(f"cat {gate}/queue/write_cache").out, "a reload", 20)
     assert set(cluster.members().values()) == {"in_sync"}
@@ -78,7 +78,7 @@ def test_absent_and_failing_flushes(lab: Lab, cluster: VmCluster) -> None:
     (follower,) = (guest for guest in lab.guests if guest.name != writer)
 
     # Without a bitmap, a follower writes no metadata, so only its flushes fail.
-    cluster.create("bare", "d1", "d2", options="--assume-clean --bitmap=none")
+    cluster.create("bare", "d1", "d2", options=f"{options('d1', 'd2')} --bitmap=none")
     detail = follower.run("mdcadm --detail /dev/md/bare").out
     print(detail)
     assert "Member 0 Cache : write through" in detail
@@ -86,7 +86,7 @@ def test_absent_and_failing_flushes(lab: Lab, cluster: VmCluster) -> None:
     lose_flushes(cluster, follower, "bare", "d1", "d2")
     assert cluster.events(follower.name, "member_failed")[0]["why"].startswith("its I/O has")
 
-    cluster.create("data", "d3", "d4", options="--assume-clean")
+    cluster.create("data", "d3", "d4", options=options("d3", "d4"))
     lose_flushes(cluster, lab[writer], "data", "d3", "d4")
     lab[writer].disks["d4"].heal()
     cluster.change(Verb.READD, "d4")  # The faulty member is still attached to md.

@@ -10,6 +10,7 @@ import pytest
 from mdcluster.control.verbs import ReleaseArgs, Verb
 from tests.blocks import scattered_blocks
 from tests.cluster.support.images import data_area, superblock
+from tests.vm.cluster.caches import set_cache
 from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.cluster.iscsi import CONFIG, IscsiCluster
 from tests.vm.cluster.proof import BLOCKS, Proof
@@ -82,6 +83,7 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
         until_alone(cluster, second)
         load.progress()
 
+        set_cache(cluster.target, "write back", *cluster.target.disks)
         lab[first].boot()
         cluster.log_in(lab[first])
         cache_modes = "cat /sys/block/sd?/queue/write_cache"
@@ -89,6 +91,7 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
         cluster.start(first)
         cluster.until_running("data", first, second)
         assert lab[first].run(cache_modes).out == "write back\n" * 3
+        set_cache(cluster.target, "write through", *cluster.target.disks)
         load.start(lab[first])
         cluster.until_in_sync()
         load.progress()

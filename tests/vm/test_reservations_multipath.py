@@ -3,6 +3,7 @@
 import pytest
 
 from tests.vm.cluster import reserved
+from tests.vm.cluster.caches import set_cache
 from tests.vm.cluster.iscsi import CONFIG, IQN
 from tests.vm.cluster.multipath import PORTALS, MultipathCluster
 from tests.vm.cluster.recipes import code_blocks, shell
@@ -82,6 +83,7 @@ def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
     # After a reboot, the reservation hides the write caches until the node has registered its key.
     victim = cluster.lab[frozen[0]]
     cluster.power_cut(victim.name)
+    set_cache(cluster.target, "write back", *PORTALS)
     victim.boot()
     cluster.log_in(victim)
     if cluster.target.run("uname -r").out.startswith("6.1."):
@@ -92,3 +94,4 @@ def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
     cluster.start(victim.name)
     cluster.until_running("data", *proof.names)
     assert victim.run(CACHE_MODE).out == "write back\n"
+    set_cache(cluster.target, "write through", *PORTALS)

@@ -37,6 +37,7 @@ _SCAN_ACTIONS: Final = ("detail", "examine", "stop", "wait", "wait-clean", "deta
 _TOLERATED_OPTIONS: Final = ("test", "config", "metadata", "scan")
 """Options that mdadm accepts with any of its actions, and ignores where they do not apply."""
 SETUP_ACTIONS: Final = ("setup", "add-node", "remove-node")
+CACHE_OPTIONS: Final = ("protected-cache", "volatile-cache")
 _ALL_ARRAYS_BY_DEFAULT: Final = ("pause", "resume")
 
 
@@ -46,6 +47,7 @@ def check(command: Command) -> None:
     _check_option_conflicts(command)
     _check_fix(command)
     _check_node_scope(command)
+    _check_caches(command)
     if command.array:
         command.array = values.array_name(command.array)
     _CHECK_BY_MODE[command.mode](command)
@@ -67,6 +69,16 @@ def _check_fix(command: Command) -> None:
         raise UsageError("--fix is only meaningful with --doctor, --setup or --add-node")
     if command.has("socket"):
         raise UsageError("--fix acts on the cluster of /etc/clusterips: leave out --socket")
+
+
+def _check_caches(command: Command) -> None:
+    for name in filter(command.has, CACHE_OPTIONS):
+        if "" in command.options[name].split("\0"):
+            raise UsageError(f"--{name} needs a device: --{name}=DEVICE")
+    if both := set(command.paths_of("protected-cache")) & set(command.paths_of("volatile-cache")):
+        raise UsageError(f"{min(both)} is given to both --protected-cache and --volatile-cache")
+    if command.has("protected-cache") and command.mode is CliMode.GROW and not command.steps:
+        raise UsageError("with --grow, --protected-cache is only meaningful with --add")
 
 
 def _is_doctor_fix(command: Command) -> bool:
@@ -189,6 +201,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("config", ("check-timing", "test-fencing", "serve", "migrate-guest", "examine", "detail")),
         ("metadata", _DEVICE_ACTIONS),
         ("name", ("adopt", "import-clone", "split", "update-subarray", "setup")),
+        ("protected-cache", ("adopt", "import-clone")),
         ("witness", ("setup",)),
         ("sites", ("setup",)),
         ("fence-agent", ("setup",)),
@@ -312,7 +325,7 @@ def _check_assemble(command: Command) -> None:
 
 
 def _check_manage(command: Command) -> None:
-    others = ("stop", "run", "readonly", "readwrite")
+    others = ("stop", "run", "readonly", "readwrite", *CACHE_OPTIONS)
     if not command.steps and not any(map(command.has, others)):
         raise UsageError(f"nothing to do with {command.array}: give --add, --remove or --fail")
     words = {word for keywords in DEVICE_KEYWORDS.values() for word in keywords} | {"missing"}

@@ -74,6 +74,11 @@ class Command:
         """The names given to `--accept-risk`, which the parser has joined with NUL."""
         return tuple(filter(None, self.options.get("accept-risk", "").split("\0")))
 
+    def paths_of(self, name: str) -> tuple[str, ...]:
+        """Return the devices given to a repeatable option, as absolute paths."""
+        words = self.options[name].split("\0") if self.has(name) else ()
+        return tuple(map(values.absolute_path, words))
+
     @property
     def action(self) -> str:
         """The first step's action in misc mode, and otherwise the name of the mode."""

@@ -64,6 +64,7 @@ _LAST_VALUE_WINS: Final = (
     *("prefer", "homehost", "auto", "symlinks", "write-behind", "socket", "increment", "nodes"),
     *("home-cluster", "bitmap-chunk", "consistency-policy"),
 )
+_REPEATABLE: Final = (*failover.LIST_OPTIONS, "accept-risk", "protected-cache", "volatile-cache")
 _FIRST_VALUE_WINS: Final = ("mail", "program", "delay", "pid-file")
 _VERB_BY_COMMON_WORD: Final = {"status": "cluster", "list": "mdstat", "start": "assemble"}
 _UNCOMBINABLE_ACTIONS: Final = (
@@ -237,7 +238,7 @@ class _Parser:
 
     def _record_option(self, option: Option, value: str) -> None:
         old = self.options.get(option.name)
-        if old is not None and option.name in (*failover.LIST_OPTIONS, "accept-risk"):
+        if old is not None and option.name in _REPEATABLE:
             self.options[option.name] += failover.SEPARATOR + value
             return
         if old == value or (old is not None and option.name in _FIRST_VALUE_WINS):

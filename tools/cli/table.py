@@ -327,6 +327,12 @@ _MEMBER_OPTIONS: Final = (
     Option("write-mostly", "avoid reading from the listed devices", letter="W",
         modes=(*_CREATE_OR_BUILD, *_MANAGE), support=_DIFFERS,
         note="this works for raid1 only. The cluster keeps the flag, not the superblock"),
+    Option("protected-cache", "leave this disk's write cache on: it survives a power cut", "DEVICE",
+        modes=(*_CREATE, *_MANAGE, *_GROW, *_MISC), default_mode=CliMode.MANAGE, support=_OWN,
+        note="repeat it for each member, or for each disk that the command creates an array from, "
+        "adds or adopts. If the declaration is false, a power cut loses synced writes"),
+    Option("volatile-cache", "undo --protected-cache, and switch the member's cache off", "DEVICE",
+        modes=_MANAGE, default_mode=CliMode.MANAGE, support=_OWN),
     Option("failfast", "fail I/O without retries", modes=(*_CREATE, *_MANAGE), support=_REFUSED,
         note="all nodes must agree on which errors fail a member; set the write deadline in "
         "mdcluster.toml"),
@@ -531,7 +537,7 @@ OPTIONS_BY_RELEASE: Final = (
     "pull-cables reboot test-storage undrain unit with-array",
     "retry-on-error short-timings what-if",
     "clear-failures cold drop-mount guest",
-    "accept-risk migrate-guest",
+    "accept-risk migrate-guest protected-cache volatile-cache",
 )
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 

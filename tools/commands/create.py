@@ -53,6 +53,7 @@ def create_args(command: Command) -> CreateArgs:
         assume_clean=command.has("assume-clean"),
         exclusive=command.has("exclusive"),
         write_mostly=tuple(step.daemon_path for step in command.steps if step.write_mostly),
+        protected_cache=command.paths_of("protected-cache"),
         force=command.has("force"),
         run=command.has("run"),
         data_offset_sectors=(
@@ -68,6 +69,7 @@ def adopt(runner: ChangeRunner) -> None:
     command = runner.command
     name, devices = command.options.get("name"), " ".join(command.devices)
     args = AdoptArgs(new_proposal_id(), command.daemon_paths, name, command.has("force"))
+    args = args._replace(protected_cache=command.paths_of("protected-cache"))
     with runner.reporting_refusals(devices=devices):
         reply = runner.send(Verb.ADOPT, args)
         text = "adopted." if reply.data is None or runner.dry_run else started_text("", reply)
@@ -79,6 +81,7 @@ def import_clone(runner: ChangeRunner) -> None:
     name, devices = command.options["name"], " ".join(command.devices)
     force = command.has("force")
     args = AdoptArgs(new_proposal_id(), command.daemon_paths, name, force, clone=True)
+    args = args._replace(protected_cache=command.paths_of("protected-cache"))
     with runner.reporting_refusals(array=name, devices=devices):
         reply = runner.send(Verb.ADOPT, args)
         text = "" if runner.dry_run else started_text(name, reply)

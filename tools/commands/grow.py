@@ -76,6 +76,7 @@ def grow_args(command: Command) -> GrowArgs:
         devices=command.daemon_paths,
         force=command.has("force"),
         accept_risk=command.accepted_risks,
+        protected_cache=command.paths_of("protected-cache"),
     )
 
 

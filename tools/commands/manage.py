@@ -21,6 +21,8 @@ def manage(runner: ChangeRunner) -> None:
         if command.has("test") and not runner.results:
             runner.exit_code = 2
             return
+    elif command.has("protected-cache") or command.has("volatile-cache"):
+        _declare_caches(runner)
     for action in filter(command.has, ("run", "readonly", "readwrite", "stop")):
         ACTIONS[action].load_function()(runner, Step(action, command.array))
 
@@ -41,7 +43,22 @@ def manage_args(command: Command) -> ManageArgs:
         raise values.UsageError("--write-mostly must precede the paths of devices to add or re-add")
     force = command.has("force")
     args = ManageArgs(new_proposal_id(), command.array, tuple(steps), force, flagged, cleared)
-    return args._replace(accept_risk=command.accepted_risks)
+    return args._replace(
+        accept_risk=command.accepted_risks,
+        protected_cache=command.paths_of("protected-cache"),
+        volatile_cache=command.paths_of("volatile-cache"),
+    )
+
+
+def _declare_caches(runner: ChangeRunner) -> None:
+    args = manage_args(runner.command)
+    facts = [f"the write cache of {path} as protected" for path in args.protected_cache]
+    facts += [f"the write cache of {path} as volatile" for path in args.volatile_cache]
+    text = f"recorded {', and '.join(facts)}"
+    actions = (f"record {fact}" for fact in facts)
+    runner.report_done(
+        Verb.MANAGE, runner.send(Verb.MANAGE, args), text, *actions, array=args.array
+    )
 
 
 def _change_members(runner: ChangeRunner, array: str) -> None:

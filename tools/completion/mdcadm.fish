@@ -112,6 +112,8 @@ complete -c mdcadm -l re-add -d 're-add failed or removed members'
 complete -c mdcadm -l replace -d 'replace the listed devices with spares'
 complete -c mdcadm -l with -d 'spares to use for --replace, in the same order'
 complete -c mdcadm -l write-mostly -d 'avoid reading from the listed devices'
+complete -c mdcadm -l protected-cache -d 'leave this disks write cache on - it survives a power cut' -r
+complete -c mdcadm -l volatile-cache -d 'undo --protected-cache, and switch the members cache off' -r
 complete -c mdcadm -l nofailfast -d 'clear failfast on the listed devices'
 complete -c mdcadm -l level -d 'raid1 or raid10' -x -a 'raid1 raid10'
 complete -c mdcadm -l raid-devices -d 'number of active devices' -r

@@ -15,10 +15,6 @@ from mdcluster.tools.setup.request import TomlTable
 from mdcluster.tools.setup.steps import SetupPlan, SetupStep
 
 _TEXTS = {
-    HostRemedy.CACHE: (
-        "switch off the volatile write caches, so that a power cut corrupts no file system; "
-        "writes may become slower"
-    ),
     HostRemedy.TRANSPORT: (
         f"fail I/O to a lost target after {TRANSPORT_TIMEOUT_S} s, so that the mirror takes over, "
         "and let NVMe reconnect for ever; this also applies to the target's other disks, even a "

@@ -58,6 +58,7 @@ class Member:
     write_mostly: bool = added(False, since=5)
     version_at_re_add: CommitVersion = added(ZERO_VERSION, since=5)  # members' version at re-add
     bad_sectors: Ranges = added((), since=5)  # array sectors whose read errors failed the member
+    protected_cache: bool = added(False, since=10)  # declared safe in a power cut, so it stays on
 
 
 class SyncKind(StrEnum):

@@ -36,6 +36,7 @@ class NewMember:
     role: int = -1  # -1 means a spare
     site: str = added("", since=5)
     write_mostly: bool = added(False, since=5)
+    protected_cache: bool = added(False, since=10)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +79,10 @@ class AdoptArray:
     def members(self) -> tuple[NewMember, ...]:
         pairs = zip(self.state.members, self.paths, strict=True)
         return tuple(
-            NewMember(m.device, path, m.data_offset_sectors, m.data_size_sectors, m.role)
+            NewMember(
+                *(m.device, path, m.data_offset_sectors, m.data_size_sectors, m.role),
+                protected_cache=m.protected_cache,
+            )
             for m, path in pairs
         )
 
@@ -311,6 +315,16 @@ class SetSites:
     SINCE: ClassVar[int] = 5
     array: ArrayId
     sites: tuple[tuple[DeviceId, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class SetProtectedCache:
+    """Declare that a member's write cache survives a power cut, or withdraw that."""
+
+    SINCE: ClassVar[int] = 10
+    array: ArrayId
+    device: DeviceId
+    on: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -682,6 +696,7 @@ ArrayChange = (
     | CompleteFence
     | CompactRoles
     | SetSites
+    | SetProtectedCache
     | RestoreSuperblocks
     | NoteBadSectors
 )

@@ -38,6 +38,7 @@ class Feature(Enum):
     # These rows are above the floor.
 
     RECORDED_HAZARDS = 10, "The cluster entry says which voters can be paused or suspended."
+    PROTECTED_CACHES = 10, "A member's record says that its write cache survives a power cut."
 
     def __init__(self, level: int, purpose: str) -> None:
         self.level = level

@@ -43,6 +43,7 @@ _CHANGE_LABELS: Final = {
     "SettleFence": "complete the fencing of a lost site",
     "CloseRanks": "renumber the roles",
     "SetSites": "record the sites of the members",
+    "SetProtectedCache": "record whether a write cache is protected",
     "RestoreSuperblocks": "restore superblocks",
     "NoteBadSectors": "record bad sectors",
     "BindVoter": "record the identity of a voter",

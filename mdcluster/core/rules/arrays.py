@@ -57,6 +57,7 @@ from mdcluster.core.rules.geometry import (
 from mdcluster.core.rules.hints import add_mirror_command, already_member_hint
 from mdcluster.core.rules.placement import mark_started_on, mark_stopped_on
 from mdcluster.core.rules.policy import Policy, policy_of
+from mdcluster.core.rules.protected_caches import set_protected_cache
 from mdcluster.core.rules.replacement import promote_replacement, replacement_for
 from mdcluster.core.rules.reshape import compact_roles, complete_resize, set_raid_disks, set_size
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, SLOTS_MAX, validate
@@ -768,6 +769,7 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _ChangeContext], ArrayState | R
     changes.CancelRepair: lambda state, *_: crash_repair.cancel_repair(state),
     changes.NoteBadSectors: lambda state, change, _: bad_sectors.note_bad_sectors(state, change),
     changes.RaiseBlockSize: _raise_block_size,
+    changes.SetProtectedCache: lambda state, change, _: set_protected_cache(state, change),
     changes.DeferFence: _defer_fence,
     changes.CompleteFence: lambda state, change, _: site_loss.complete_fence(state, change),
     changes.CompactRoles: lambda state, *_: (

@@ -64,6 +64,7 @@ def to_member(new: NewMember, number: int, role: int, state: MemberState) -> Mem
         data_size_sectors=new.data_size_sectors,
         site=new.site,
         write_mostly=new.write_mostly,
+        protected_cache=new.protected_cache,
     )
 
 

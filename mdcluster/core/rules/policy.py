@@ -101,6 +101,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.CompleteFence: Policy.SAFE_TO_REPEAT | Policy.ALLOWED_IF_RELEASED,
     changes.CompactRoles: Policy.SAFE_TO_REPEAT | Policy.WAITS_FOR_APPLY | Policy.CAUSES_SYNC,
     changes.SetSites: Policy.SAFE_TO_REPEAT,
+    changes.SetProtectedCache: Policy.COMMIT_EVEN_IF_NOOP,
     changes.RestoreSuperblocks: Policy.COMMIT_EVEN_IF_NOOP,
     changes.NoteBadSectors: Policy.SAFE_TO_REPEAT,
     changes.BindVoter: Policy.CHANGES_VOTERS,

@@ -29,6 +29,8 @@ from mdcluster.fence.reservations.status import (
     scsi_status,
 )
 from mdcluster.host import blockdev, multipathd
+from mdcluster.host.caches.disks import switch_off
+from mdcluster.host.caches.verdict import CacheState
 from mdcluster.host.files import open_fd
 from mdcluster.host.passthrough import COMMAND_ATTEMPTS, reserve_in
 
@@ -58,12 +60,12 @@ def key_of(node: NodeId) -> int:
     return int.from_bytes(hashlib.sha256(node.encode()).digest()[:8]) | 1
 
 
-def _hidden_write_back_disks(device: Path) -> list[str]:
+def _hidden_write_back_disks(device: Path) -> list[Path]:
     """Return the write-back disks below `device` if `device` itself claims to be write-through."""
     disks = (
         blockdev.disks_below(device) if blockdev.write_cache_mode(device) == "write through" else ()
     )
-    return [disk.name for disk in disks if blockdev.write_cache_mode(disk) == "write back"]
+    return [disk for disk in disks if blockdev.write_cache_mode(disk) == "write back"]
 
 
 class Lun:
@@ -195,10 +197,12 @@ class Lun:
         if multipathd.is_map(device):
             name = blockdev.read_attribute(device, "dm/name")
             multipathd.run("reload", "map", name, timeout_s=_MAP_RELOAD_TIMEOUT_S)
-        if disks := _hidden_write_back_disks(device):
+        # A cache that the daemon keeps off looks like write back, but needs no flushes.
+        disks = _hidden_write_back_disks(device)
+        if names := [x.name for x in disks if switch_off(x, trial=True) is not CacheState.OFF]:
             raise ReservationError(
-                f"{self.path} would not flush the write cache of {', '.join(disks)}; reload its "
-                "table (multipath -r), or set every path to write through (KERNEL.md)"
+                f"{self.path} would not flush the write cache of {', '.join(names)}; reload its "
+                "table (multipath -r), or switch that cache off"
             )
 
     def _command(self, request: int, argument: bytes) -> bool:

@@ -13,6 +13,7 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.copies.permits import Permit
 from mdcluster.core.rules.forks import resolves_fork
+from mdcluster.core.rules.protected_caches import with_protected_caches
 from mdcluster.errors import MdclusterError
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members import errors, overwriting
@@ -89,7 +90,8 @@ class Claims:
             found = await self.adoption(adopt.paths, name, force)
         except MdclusterError as error:
             return round_refusal(str(error))
-        if found == adopt:
+        declared = {member.device for member in adopt.members if member.protected_cache}
+        if with_protected_caches(found, declared) == adopt:
             return None
         return round_refusal(
             f"{adopt.state.name}: its members have changed since they were read, or differ on "

@@ -1,16 +1,19 @@
 """Applying commits to this host's md arrays, by running the steps from `mdcluster.md.plan`."""
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Iterable, Iterator
 
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, Incarnation
 from mdcluster.core.rules.geometry import survives_without
+from mdcluster.host.caches.members import WRITES_WAIT_MS, switch_off
 from mdcluster.md.driver import Driver
 from mdcluster.md.kernel.linux.page_cache import PageCaches
-from mdcluster.md.plan import BeforeRunHook, MissingMemberError, plan, run_steps
+from mdcluster.md.plan import Add, BeforeRunHook, MissingMemberError, Start, Step, plan, run_steps
 from mdcluster.md.results import DriverError
 from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.slots import slot_offset_sectors
+from mdcluster.scheduling.workers import Workers
 
 
 class LocalArrays:
@@ -32,6 +35,7 @@ class LocalArrays:
         self._disks = disks
         self._spectator = spectator
         self._page_caches = PageCaches()
+        self._cache_workers = Workers(4 * ARRAYS_MAX)
         slots = ((state.uuid, state.slot_of(me)) for state in known)
         self._used_slots = {(array, slot.index) for array, slot in slots if slot is not None}
 
@@ -78,6 +82,11 @@ class LocalArrays:
             slot_offset_sectors=slot_sectors,
             spectator=self._spectator,
         )
+        if not self._spectator:  # A cache that stays on must not keep an array from starting.
+            exposed = _new_paths_with_unprotected_cache(steps)
+            await asyncio.gather(
+                *(switch_off(path, self._cache_workers, WRITES_WAIT_MS) for path in exposed)
+            )
         await run_steps(self._driver, steps, before_run)
         self._disks.membership.note_attached(state.uuid)
         device = self._driver.status(state.uuid).device if wanted and state.exclusive else ""
@@ -99,3 +108,12 @@ class LocalArrays:
         if array not in self._driver.arrays():
             return True
         return await self._driver.stop(array, force=force)
+
+
+def _new_paths_with_unprotected_cache(steps: Iterable[Step]) -> Iterator[str]:
+    for step in steps:
+        if isinstance(step, Start):
+            protected = {m.device for m in step.state.members if m.protected_cache}
+            yield from (path for device, path in step.paths if device not in protected)
+        elif isinstance(step, Add) and not step.member.protected_cache:
+            yield step.path

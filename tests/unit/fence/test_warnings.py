@@ -100,16 +100,3 @@ def test_members_are_compared_with_the_settings(warnings, tmp_path, monkeypatch)
     assert f"does not list the member {tmp_path}/d1" in text
     assert f"{tmp_path}/d2: it does not support persistent reservations" in text
     assert f"no device matches {tmp_path}/e*" in text
-
-
-def test_volatile_write_caches(warnings, tmp_path, monkeypatch):
-    monkeypatch.setattr(host, "sysfs_dir", lambda path: tmp_path / "sys" / path.rpartition("-")[2])
-    places = {disk: f"{tmp_path}/dev-{disk}" for disk in ("sda", "sdb")}
-    files = {"dev-sda": "", "dev-sdb": "", "members.json": json.dumps(places)}
-    files["sys/sda/queue/write_cache"] = "write through"
-    files["sys/sdb/queue/write_cache"] = "write back"
-    text = warnings("", files)
-    assert f"volatile write cache on {places['sdb']}: " in text
-    assert "switch the cache off" in text
-    monkeypatch.setattr(host, "kernel_version", lambda: (6, 1))
-    assert "volatile" not in warnings("", files)

@@ -86,7 +86,6 @@ def test_a_host_with_every_fault(tmp_path, monkeypatch):
     monkeypatch.setattr(host, "has_multipath", lambda: True)
     monkeypatch.setattr(host, "_is_program_running", lambda program: program == "chronyd")
     monkeypatch.setattr(host, "likely_members", lambda _: ["/dev/x"])
-    monkeypatch.setattr(host, "_has_volatile_cache", lambda _: True)
     monkeypatch.setattr(checks, "command_timeout_ms", lambda _: 180_000)
     settings = parse_settings(f"[paths]\nstate_dir = '{tmp_path}'\n{KERNEL}")
     file = parse_cluster_file("192.0.2.1 a\n192.0.2.2 b\n192.0.2.3 c")
@@ -94,7 +93,6 @@ def test_a_host_with_every_fault(tmp_path, monkeypatch):
     assert [(one.severity, one.topic, " ".join(one.text.split()[:3])) for one in found] == [
         ("error", "fencing", "no fencing is"),
         ("error", "timeouts", "/dev/x has a"),
-        ("warning", "caches", "volatile write cache"),
         ("warning", "versions", "Linux 99.0 is"),
         ("warning", "keys", "clusterips has no"),
     ]

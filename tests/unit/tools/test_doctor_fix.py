@@ -26,13 +26,13 @@ from mdcluster.tools.setup.hosts import HostSession, Sessions
 from tests.unit.tools import schemas
 
 LUN = "sys/port/target/lun"
-CACHE = f"{LUN}/scsi_disk/0/cache_type"
+GATES = "sys/module/dm_multipath/parameters/queue_if_no_path_timeout_secs"
 ISCSI = "sys/port/iscsi_session/1/recovery_tmo"
 FC = "sys/port/fc_remote_ports/1"
 NVME = f"{LUN}/nvme0"
 PANIC = "proc/sys/kernel/panic_on_warn"
 MULTIPATH = {"sys/disk/dm/uuid": "mpath-36001", f"{LUN}/vendor": "NETAPP", f"{LUN}/model": "LUN C"}
-UNSAFE = {CACHE: "write back", "sys/disk/queue/write_cache": "write back", ISCSI: "120"}
+UNSAFE = {ISCSI: "120", GATES: "30"}
 
 
 class Host(HostSession):
@@ -76,8 +76,7 @@ class Host(HostSession):
 @pytest.fixture
 def host(tmp_path, monkeypatch):
     made = Host(tmp_path)
-    for module in (blockdev, host_checks):
-        monkeypatch.setattr(module, "sysfs_dir", lambda _: tmp_path / "sys/disk")
+    monkeypatch.setattr(blockdev, "sysfs_dir", lambda _: tmp_path / "sys/disk")
     for module in (advice_module, host_checks):
         monkeypatch.setattr(module, "kernel_version", lambda: (6, 12))
     monkeypatch.setattr(host_checks, "ROOT", tmp_path)
@@ -173,21 +172,21 @@ def test_nothing_changes_without_consent(host, monkeypatch, capsys):
         create, "plan", lambda x, *_, **__: node_changes.plan_fix(x, local_only=True)
     )
     assert (fix(), fix("--dry-run", "--yes"), mdcadm.main(["--setup", "a", "--yes"])) == (1, 0, 0)
-    assert capsys.readouterr().out.count("90-mdcluster-cache-naa.6001.rules") == 3
-    assert host.values(CACHE, ISCSI) == ["write back", "120"] and not host.written()
+    assert capsys.readouterr().out.count("90-mdcluster-gate-timeout-dm_multipath.rules") == 3
+    assert host.values(GATES, ISCSI) == ["30", "120"] and not host.written()
     assert mdcadm.main(["--setup", "a", "--yes", "--fix"]) == 0
-    assert host.values(CACHE, ISCSI) == ["write through", "15"]
+    assert host.values(GATES, ISCSI) == ["0", "15"]
 
 
 def test_a_terminal_is_asked_for_each_cure(host, monkeypatch):
     host.put(UNSAFE | {PANIC: "1"})
     monkeypatch.setattr(sys, "stdin", io.StringIO("n\ny\n"))
     sys.stdin.isatty = lambda: True
-    assert fix() == 0 and host.values(CACHE, ISCSI, PANIC) == ["write back", "15", "1"]
+    assert fix() == 0 and host.values(ISCSI, GATES, PANIC) == ["120", "0", "1"]
 
 
 def test_a_former_member_is_left_alone(host, monkeypatch):
-    host.put(UNSAFE)
+    host.put({ISCSI: "120"})
     monkeypatch.setattr(remedies, "scan_device", lambda _: SimpleNamespace(member_ids=None))
     assert fix("--yes") == 0 and not host.written()
 
@@ -199,7 +198,7 @@ def test_a_failed_cure_leaves_no_file_and_stops_no_other(host, capsys):
     report = json.loads(capsys.readouterr().out)
     schemas.check("setup", report)
     assert "no udev" in report["text"] and (report["done"], len(report["steps"])) == (1, 3)
-    assert host.values(CACHE, PANIC) == ["write back", "0"]
+    assert host.values(ISCSI, PANIC) == ["120", "0"]
     assert list(host.written()) == ["zz-mdcluster.conf"]
 
 

@@ -68,7 +68,7 @@ def test_a_shared_disk_on_the_command_line() -> None:
     command = " ".join(MACHINE.command())
 
     assert "file=/lab/d1.raw,format=raw,if=none,id=disk0,file.locking=off" in command
-    assert "cache=writeback,discard=unmap,bps=1" in command
+    assert "cache=unsafe,discard=unmap,bps=1" in command
     assert "virtio-blk-pci,drive=disk0,serial=d1,share-rw=on" in command
 
 

@@ -1,11 +1,12 @@
 """The kernel's iSCSI target in one guest, and a cluster on its LUNs that fences by reservations."""
 
+from tests.vm.cluster.caches import SET_CACHE
 from tests.vm.cluster.harness import SLOW_RESYNC, TIMEOUT_S, VmCluster
 from tests.vm.lab import Guest, Lab
 
 IQN = "iqn.2026-01.test.lab"
 CONFIG = "/sys/kernel/config/target"
-EXPORT = f"""
+EXPORT = f"""{SET_CACHE}
 modprobe -a configfs target_core_mod target_core_iblock iscsi_target_mod
 mountpoint -q /sys/kernel/config || mount -t configfs none /sys/kernel/config
 group={CONFIG}/iscsi/{IQN}:disks/tpgt_1
@@ -14,6 +15,7 @@ lun=0
 for disk; do
     store={CONFIG}/core/iblock_0/$disk
     mkdir -p $store $group/lun/lun_$lun
+    set_cache 'write through' /dev/mapper/$disk
     echo udev_path=/dev/mapper/$disk >$store/control
     echo 1 >$store/enable
     echo abc$lun >$store/wwn/vpd_unit_serial

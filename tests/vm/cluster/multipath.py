@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from itertools import pairwise
 
+from tests.vm.cluster.caches import SET_CACHE
 from tests.vm.cluster.gates import GATE_PREFIX
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.iscsi import CONFIG, IQN
@@ -10,12 +11,13 @@ from tests.vm.lab import Guest, Lab
 from tests.vm.lab.accelerator import uses_uml
 
 PORTALS = {"d1": ("10.77.0.111", "10.77.0.112"), "d2": ("10.77.0.121", "10.77.0.122")}
-EXPORT = f"""
+EXPORT = f"""{SET_CACHE}
 modprobe -a configfs target_core_mod target_core_iblock iscsi_target_mod
 mountpoint -q /sys/kernel/config || mount -t configfs none /sys/kernel/config
 store={CONFIG}/core/iblock_0/$0
 group={CONFIG}/iscsi/{IQN}:$0/tpgt_1
 mkdir -p $store $group/lun/lun_0 /etc/target/pr /var/target/pr
+set_cache 'write through' /dev/mapper/$0
 echo udev_path=/dev/mapper/$0 >$store/control
 echo 1 >$store/enable
 echo $0 >$store/wwn/vpd_unit_serial

@@ -4,6 +4,7 @@ between the guests is the link between the sites. Both sites reach the quorum di
 from itertools import permutations
 
 from mdcluster.witness.initialize import initialize
+from tests.vm.cluster.caches import SET_CACHE
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.iscsi import CONFIG, IQN
 
@@ -12,7 +13,7 @@ SITE_OF = {"node1": "east", "node2": "west"}
 SITES = '[sites]\neast = ["/dev/mapper/d1"]\nwest = ["/dev/mapper/d2"]\n'
 ATTACH = {name: (f"{disk}:box", "quorum") for name, disk in DISK_AT.items()}
 """A box's backing disk is `/dev/mapper/box`. Hosts reach the members only by iSCSI."""
-EXPORT = f"""
+EXPORT = f"""{SET_CACHE}
 modprobe -a configfs target_core_mod target_core_iblock iscsi_target_mod iscsi_tcp sd_mod raid1
 mount -t configfs none /sys/kernel/config
 store={CONFIG}/core/iblock_0/$0
@@ -20,6 +21,7 @@ group={CONFIG}/iscsi/{IQN}:$0/tpgt_1
 ip addr add $1/24 dev eth0
 mkdir -p /run/lock/iscsi /etc/target/pr /var/target/pr
 mkdir -p $store $group/lun/lun_0 $group/np/0.0.0.0:3260
+set_cache 'write through' /dev/mapper/box
 echo udev_path=/dev/mapper/box >$store/control
 echo 1 >$store/enable
 echo $0 >$store/wwn/vpd_unit_serial

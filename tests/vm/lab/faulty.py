@@ -20,6 +20,16 @@ if TYPE_CHECKING:
 
 SECTOR_BYTES = 512
 TABLE_SWAP_TIMEOUT_S = 60.0
+_RESUME_WITH_FLUSHES = """
+disk=$(basename $(readlink {device}))
+mode=/sys/block/$disk/queue/write_cache
+if test -e /sys/block/ubda -a ! -e /run/lab/keeps-cache-mode-$disk; then
+    echo write back >$mode
+    trap 'echo write through >$mode' EXIT
+fi
+dmsetup resume {name}
+"""
+"""A table takes the cache mode of the disk below, which `init.sh` overrides in User-Mode Linux."""
 
 
 class FaultyDisk:
@@ -124,7 +134,8 @@ class FaultyDisk:
             f"dmsetup info {self._error_device} >/dev/null 2>&1 "
             f"|| echo 0 {self.sectors} error | dmsetup create {self._error_device}; "
             f"dmsetup load {self.name}; "
-            f"dmsetup suspend --noflush --nolockfs {self.name}; dmsetup resume {self.name}",
+            f"dmsetup suspend --noflush --nolockfs {self.name}; "
+            + _RESUME_WITH_FLUSHES.format(device=device, name=self.name),
             lines,
         )
         self._faults = faults

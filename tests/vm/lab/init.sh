@@ -139,6 +139,12 @@ cat >/new/run/lab/disks.sh <<'END'
 for table in /run/lab/disks/*; do
     [ ! -e "$table" ] || dmsetup create "${table##*/}" <"$table"
 done
+# The cache of User-Mode Linux's disks cannot be switched off, so it is declared protected.
+# The devices above them were made first, and so still take flushes.
+for disk in /dev/disk/lab/*; do
+    mode=/sys/block/$(basename "$(readlink "$disk")")/queue/write_cache
+    case $mode in */ubd*) echo write through >"$mode" ;; esac
+done
 END
 cat >/new/run/lab/main.sh <<'END'
 cd "$lab_checkout"

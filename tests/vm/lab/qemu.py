@@ -125,7 +125,8 @@ class Machine:
 
 
 def _disk(number: int, drive: Drive) -> list[str]:
-    cache = "none" if drive.direct else "writeback"
+    # With a disk's cache off, QEMU would flush the image after each write. No test cuts the host.
+    cache = "none" if drive.direct else "unsafe"
     options = [f"file={drive.image},format=raw,if=none,id=disk{number},file.locking=off"]
     options += [f"cache={cache},discard=unmap", *([drive.throttle] if drive.throttle else [])]
     share = ",share-rw=on" if drive.shared else ""

@@ -1,0 +1,32 @@
+"""Finds the members whose write cache stays on, although nobody has declared it protected."""
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from mdcluster.control.checkup import Finding, Topic, errors
+from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cures import mdcadm
+from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.model.ids import DeviceId
+from mdcluster.host.caches.members import COMMAND_WAIT_MS, BlockingSwitch
+from mdcluster.requests.write_caches import caching_disk, kept_on_text, storage_cure
+
+
+def cache_dangers(
+    arrays: Iterable[ArrayState], paths: Mapping[DeviceId, str], cluster: ClusterState | None
+) -> Iterator[Finding]:
+    """A cache that the daemon will switch off is no danger. Until the cluster can record a
+    declaration, each host's kernel has to be told, which also works with the previous release."""
+    for state in (one for one in arrays if not one.released):
+        exposed = (m.device for m in state.writable if not m.protected_cache)
+        for path in filter(None, map(paths.get, exposed)):
+            caches = BlockingSwitch().run(path, COMMAND_WAIT_MS, trial=True)
+            if (disk := caching_disk(caches)) is None:
+                continue
+            if cluster and cluster.supports(Feature.PROTECTED_CACHES):
+                declaration = f"run {mdcadm(state.name, f'--protected-cache={path}')}"
+            else:
+                files = " ".join(f"/sys/block/{one.name}/queue/write_cache" for one in caches)
+                declaration = f"run echo write through | tee {files} here, and after every boot"
+            cure = storage_cure(disk, declaration)
+            yield from errors(Topic.CACHES, f"{state.name}: {kept_on_text(path)}; {cure}")
