@@ -13,7 +13,7 @@ from mdcluster.config.keystore import newest_public_key
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.cluster import array_states
 from mdcluster.daemon import secret_files
-from mdcluster.daemon.checks.open_ports import keyless_links
+from mdcluster.daemon.checks.open_ports import keyless_links, open_witness
 from mdcluster.md.kernel.array import METADATA_TYPE
 from mdcluster.md.kernel.linux.sysfs import external_arrays
 from mdcluster.runtime.journal.store import read_entries
@@ -23,10 +23,11 @@ def refuse_open_access(settings: Settings, settings_file: Path, file: ClusterFil
     """Raise ConfigError if the daemon must not start. This changes nothing."""
     keyless = [finding.text for finding in keyless_links(settings, file)]
     readable = [*secret_files.exposures(secret_files.node_secrets(settings, settings_file))]
-    if not (keyless or readable) or external_arrays(METADATA_TYPE):
+    others = [finding.text for finding in open_witness(settings)]
+    if not (keyless or readable or others) or external_arrays(METADATA_TYPE):
         return
     state_dir = settings.paths.state_dir
     is_in_service = any(state.running for state in array_states(read_entries(state_dir)))
     # A node with a key has lost it from clusterips. That is no state that it has run with.
     if not is_in_service or (keyless and newest_public_key(state_dir)):
-        raise ConfigError("\n".join((*keyless, *readable)))
+        raise ConfigError("\n".join((*keyless, *readable, *others)))

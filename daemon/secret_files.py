@@ -15,6 +15,8 @@ from mdcluster.core.model.cures import Cure
 from mdcluster.fence.checks import SECRET_OPTION_PATTERN
 
 _NODE_KEY_SUFFIX: Final = ".secret"
+_FILE_OPTION: Final = re.compile(r"(passw(or)?d[_-]script|identity[_-]file)$")
+_DISTRIBUTION: Final = re.compile(r"/(usr/(?!local/)|s?bin/)")
 
 
 def node_secrets(settings: Settings, settings_file: Path | None) -> Iterator[Path]:
@@ -23,8 +25,19 @@ def node_secrets(settings: Settings, settings_file: Path | None) -> Iterator[Pat
         yield from filter(_names_password, (path, *path.parent.glob(f"{escape(path.name)}.*.bak")))
     quorum = settings.quorum
     yield from map(Path, filter(None, (quorum.etcd_password_file, quorum.etcd_key_file)))
+    yield from agent_secrets(settings)
     with suppress(OSError):
         yield from sorted((settings.paths.state_dir / KEYS_DIR).glob(f"*{_NODE_KEY_SUFFIX}"))
+
+
+def agent_secrets(settings: Settings) -> list[Path]:
+    """Return the fence agent's password scripts and ssh keys. A command line with arguments, or a
+    program of the distribution, gets its password from somewhere else."""
+    agent = settings.fence.agent
+    tables = (agent.options, *agent.nodes.values()) if agent else ()
+    values = {table[name] for table in tables for name in table if _FILE_OPTION.search(name)}
+    files = (Path(value).resolve() for value in sorted(values) if re.fullmatch(r"/\S+", value))
+    return [path for path in files if not _DISTRIBUTION.match(str(path))]
 
 
 def tls_secrets(directory: Path) -> list[Path]:
@@ -68,7 +81,7 @@ def exposures(secrets: Iterable[Path]) -> Iterator[str]:
     """Describe each secret that other users can read. A closed directory protects its files."""
     for path in open_to_others(secrets):
         if path.resolve().parent.stat().st_mode & stat.S_IXOTH:
-            cure = Cure((("chmod", "600", str(path)),))
+            cure = Cure((("chmod", f"{path.stat().st_mode & 0o700:o}", str(path)),))
             yield f"other users can read the secret in {path}; run {cure}, and replace the secret"
 
 

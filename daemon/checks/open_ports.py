@@ -1,4 +1,4 @@
-"""Ports that admit anyone: links between nodes without keys, and NBD exports without TLS."""
+"""Ports that admit anyone: links without keys, NBD exports without TLS, and an open etcd."""
 
 import argparse
 import os
@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from mdcluster.config.address import AddressError, parse_address
 from mdcluster.config.clusterips import ClusterFile
@@ -27,6 +28,26 @@ def keyless_links(settings: Settings, file: ClusterFile) -> list[Finding]:
         "mdclusterd --keygen on each node, append each output to its node's line in every "
         "clusterips, and run mdcadm --reload on each running node (SECURITY.md also describes "
         "[network] private, for a network that only the nodes can reach)",
+    )
+
+
+def open_witness(settings: Settings) -> list[Finding]:
+    """A new writer takes commits from the witness, so whoever can write there rules the cluster."""
+    quorum = settings.quorum
+    has_login = bool(quorum.etcd_user or quorum.etcd_cert_file)
+    exposed = [
+        url.geturl()
+        for url in map(urlsplit, quorum.etcd)
+        if not (url.scheme == "https" and has_login)
+        and not settings.network.is_private(url.hostname or "")
+    ]
+    if not exposed:
+        return []
+    return errors(
+        Topic.WITNESS,
+        f"etcd at {', '.join(exposed)} is used without TLS or without a login, so others can "
+        "forge the witness's votes and commits; use https:// with etcd_user or etcd_cert_file in "
+        "[quorum], and run mdcadm --reload (SECURITY.md also describes [network] private)",
     )
 
 

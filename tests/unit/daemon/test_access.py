@@ -15,6 +15,7 @@ from mdcluster.daemon import access
 from mdcluster.daemon import main as command
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.open_ports import open_exports
+from mdcluster.daemon.secret_files import agent_secrets
 from mdcluster.daemon.service import Service
 from mdcluster.runtime.journal.store import EntryRecord, Store
 from tests.support import largest_array
@@ -118,6 +119,41 @@ def test_readable_secrets_are_closed_and_named(start, tmp_path, caplog, capsys, 
     for path in secrets:
         assert path.stat().st_mode & 0o777 == 0o600 and f"closed {path} to other users" in said
     assert (tmp_path / "clusterips").stat().st_mode & 0o004
+
+
+def test_a_password_script_is_closed_and_stays_executable(start, tmp_path, monkeypatch, caplog):
+    script = tmp_path / "ipmi"
+    script.touch(0o755)
+    agent = f"[fence.agent]\ncommand = '/x'\nnodes.a = {{ password_script = '{script}' }}\n"
+    with monkeypatch.context() as patch:
+        make_etc_read_only(patch)
+        assert start(LOCAL, agent) == 1 and f"chmod 700 {script}" in caplog.text
+    assert start(LOCAL, agent) == 0
+    assert script.stat().st_mode & 0o777 == 0o700
+
+
+@pytest.mark.parametrize("command_line", ["/usr/bin/env", "/etc/vault get ipmi", "vault"])
+def test_a_password_from_another_program_closes_no_file(command_line):
+    agent = f"[fence.agent]\ncommand = '/x'\noptions.password_script = '{command_line}'"
+    assert agent_secrets(parse_settings(agent)) == []
+
+
+LOGIN = "etcd_user = 'u'\netcd_password_file = '/absent'\n"
+
+
+@pytest.mark.parametrize(
+    ("url", "more", "code"),
+    [
+        ("http://192.0.2.9:2379", LOGIN, 1),
+        ("https://192.0.2.9:2379", "", 1),
+        ("https://192.0.2.9:2379", LOGIN, 0),
+        ("http://192.0.2.9:2379", "[network]\nprivate = ['192.0.2.9']", 0),
+        ("http://127.0.0.1:2379", "", 0),
+    ],
+)
+def test_etcd_needs_tls_and_a_login_unless_its_address_is_private(start, caplog, url, more, code):
+    assert start(LOCAL, f"[quorum]\netcd = '{url}'\n{more}") == code
+    assert ("forge the witness" in caplog.text) == bool(code)
 
 
 def test_a_secret_that_cannot_be_closed_is_refused(start, tmp_path, monkeypatch, caplog):

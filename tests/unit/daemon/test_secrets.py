@@ -68,7 +68,7 @@ def test_set_up_takes_a_password_only_from_a_private_file(tmp_path, parse):
     assert "'sword,fish'" in repr(parse(f"@{file}"))
     for path in (tmp_path, file):
         path.chmod(0o755)
-    assert f"chmod 600 {file}" in refusal(f"@{file}")
+    assert f"chmod 700 {file}" in refusal(f"@{file}")
 
 
 def test_a_report_has_no_kernel_command_line(tmp_path, monkeypatch):
