@@ -64,7 +64,7 @@ class LiveConfig:
         resync = self.settings.resync
         low, high = resync.window_min_kib * SECTORS_PER_KIB, resync.window_max_kib * SECTORS_PER_KIB
         start = min(max(SyncLimits().window_start_sectors, low), high)
-        limits = SyncLimits(low, high, start, resync.speed_max_kib, resync.repair_after_crash)
+        limits = SyncLimits(low, high, start, resync.speed_max_kib, resync.skip_crash_repair)
         return dataclasses.replace(limits, cpu_is_scarce=self.cpu_is_scarce)
 
     def node_specs(self) -> tuple[NodeSpec, ...]:

@@ -77,7 +77,7 @@ class ResyncSettings:
     speed_max_kib: int = 0  # in KiB/s; 0 means no limit
     window_min_kib: int = 1024
     window_max_kib: int = 1024 * 1024
-    repair_after_crash: bool = True
+    skip_crash_repair: tuple[str, ...] = ()  # the names of arrays
     skip_blank: bool = True
 
 
@@ -250,6 +250,14 @@ def _parse_group_name(value: object) -> str:
     return value
 
 
+def _array_names(value: object) -> tuple[str, ...]:
+    if not isinstance(value, list) or not all(
+        isinstance(name, str) and re.fullmatch(r"\w[\w.+-]*", name) for name in value
+    ):
+        raise InvalidValueError('the names of single arrays, like ["scratch"]')
+    return tuple(value)
+
+
 def _absolute_path(value: object) -> str:
     if (
         not isinstance(value, str)
@@ -317,7 +325,7 @@ _VALIDATORS: dict[str, _Validators] = {
         "speed_max_kib": _integer_validator(0, SPEED_KIB_MAX),
         "window_min_kib": _integer_validator(*WINDOW_KIB_LIMITS),
         "window_max_kib": _integer_validator(*WINDOW_KIB_LIMITS),
-        "repair_after_crash": _boolean,
+        "skip_crash_repair": _array_names,
         "skip_blank": _boolean,
     },
     "quorum": {

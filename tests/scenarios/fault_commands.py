@@ -364,9 +364,9 @@ class FaultCommands:
         """`overtaking` lets writes reach the disks before their bitmap bits, as in the kernel."""
         self.world.crash_may_lose_bits = True
 
-    def do_no_repair(self, name):
-        """`no-repair a` switches off `repair_after_crash` in a's running daemon."""
-        self._live(name).event(LimitsChanged(SyncLimits(repair_after_crash=False)))
+    def do_no_repair(self, name, *arrays):
+        """`no-repair a r0` sets `skip_crash_repair` in a's running daemon."""
+        self._live(name).event(LimitsChanged(SyncLimits(skip_crash_repair=arrays)))
 
     def do_cpu(self, name, demand):
         """`cpu a scarce|plenty` sets whether other programs are waiting for host a's CPUs."""

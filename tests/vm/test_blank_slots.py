@@ -19,7 +19,7 @@ raise SystemExit(main.main())
 @pytest.fixture
 def cluster(lab):
     # A repair would make the members equal even if the dirty slot were freed.
-    made = VmCluster(lab, "[resync]\nrepair_after_crash = false\n")
+    made = VmCluster(lab, "[resync]\nskip_crash_repair = ['idle', 'busy']\n")
     made.command = ("python", "-c", DAEMON)
     made.start_all()
     yield made

@@ -33,7 +33,7 @@ def on_disk(lab: Lab, disk: str, at_bytes: int, new: bytes = b"") -> bytes:
 def test_what_the_bitmaps_mark_is_copied_and_no_more(lab: Lab, level: int) -> None:
     """This must hold both for a re-added member and for the resync after a host crash."""
     lab.reset()
-    cluster = VmCluster(lab, "[resync]\nrepair_after_crash = false\n")  # A repair reads all 5 TiB.
+    cluster = VmCluster(lab, "[resync]\nskip_crash_repair = ['data']\n")  # That reads all 5 TiB.
     writer = cluster.start_all()
     one, other = (guest for guest in lab.guests if guest.name != writer)
     cluster.create("data", "d1", "d2", level=level, options="--assume-clean")

@@ -66,7 +66,7 @@ def started(booted_lab):
     box.run(["sh", "-ec", EXPORT], timeout_s=30)
     for guest in nodes:
         guest.run(["sh", "-ec", LOG_IN, box.address], timeout_s=30)
-    settings = "[resync]\nrepair_after_crash = false\n"  # A repair reads everything.
+    settings = "[resync]\nskip_crash_repair = ['data']\n"  # A repair reads everything.
     members = 'members = ["/dev/mapper/d?"]\n'
     made = VmCluster(booted_lab.without(box.name), settings, driver=members)
     made.start_all()

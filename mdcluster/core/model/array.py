@@ -127,7 +127,7 @@ class SyncLimits:
     window_max_sectors: int = 32 * 2048
     window_start_sectors: int = 8 * 2048
     speed_max_kib: int = 0
-    repair_after_crash: bool = True
+    skip_crash_repair: tuple[str, ...] = ()  # the names of arrays
     cpu_is_scarce: bool = False  # other programs are waiting for this host's CPUs
 
 

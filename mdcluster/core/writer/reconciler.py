@@ -230,7 +230,7 @@ class Reconciler:
 
     def _propose_sync(self, state: ArrayState) -> None:
         kind, runs_here = needs_sync(state), self._replica.runs(state)
-        enabled = self._env.config.limits.repair_after_crash
+        enabled = state.name not in self._env.config.limits.skip_crash_repair
         sync = self._syncs.jobs.get(state.uuid)
         stuck = sync is not None and sync.unreadable_list_full
         yields_turn = sync is not None and (sync.keeps_failing or sync.is_stalled)

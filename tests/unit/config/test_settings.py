@@ -383,3 +383,11 @@ def test_a_key_of_very_many_parts_is_refused_before_it_is_parsed(form, part):
 def test_a_level_that_cannot_be_held_is_refused(value):
     with pytest.raises(SettingsError, match="expected a level from 3 to"):
         parse_settings(f"[policy]\nfeature_level_max = {value}\n")
+
+
+@pytest.mark.parametrize("value", ["true", "'data'", "['*']"])
+def test_the_repair_after_a_crash_is_skipped_only_for_named_arrays(value):
+    named = parse_settings("[resync]\nskip_crash_repair = ['data']")
+    assert named.resync.skip_crash_repair == ("data",)
+    with pytest.raises(SettingsError, match="names of single arrays"):
+        parse_settings(f"[resync]\nskip_crash_repair = {value}")

@@ -1,7 +1,7 @@
 """The schedule of background repairs. Bad sectors take priority over repairs after a crash.
 
-After a crash (`[resync] repair_after_crash`), one array is repaired at a time. A command that md
-refuses during a sync interrupts the repair for long enough that the command can be retried.
+After a crash, one array is repaired at a time. A command that md refuses during a sync
+interrupts the repair for long enough that the command can be retried.
 """
 
 from mdcluster.core.env import Env
