@@ -11,8 +11,10 @@ from mdcluster.config.settings import Settings
 from mdcluster.core.effects import Fence
 from mdcluster.core.events import Event, FenceStarted, Preempted
 from mdcluster.core.model.changes import DeviceClaim
-from mdcluster.core.model.ids import DeviceId
+from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.node import Node
+from mdcluster.core.rules.cluster.hazards import watchdog_defect
+from mdcluster.core.rules.forecast.facts import Provider
 from mdcluster.core.writer.reservations import (
     members_to_reregister,
     members_to_reserve,
@@ -20,12 +22,15 @@ from mdcluster.core.writer.reservations import (
     standby_members,
     users_of,
 )
+from mdcluster.daemon.monitors.hazards import report_hazards
 from mdcluster.daemon.timings import with_live_timing
 from mdcluster.fence.agent.metadata import AgentMetadata
 from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.build import build_providers
 from mdcluster.fence.chain import FenceChain
+from mdcluster.fence.hazards import host_hazards
 from mdcluster.fence.host_probe import host_answers
+from mdcluster.fence.process import why_lock_unseen
 from mdcluster.fence.provider import FenceObserver
 from mdcluster.fence.reservations.clones import require_member
 from mdcluster.fence.reservations.path_admission import holding_keyless_paths, registering_new_paths
@@ -39,7 +44,7 @@ from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.errors import MembersError
 from mdcluster.runtime import observe
 from mdcluster.runtime.effects.reservations import POLL_S, MemberReservations
-from mdcluster.scheduling.tasks import every, start_vital
+from mdcluster.scheduling.tasks import every, start_monitor, start_vital
 
 
 class _FenceObserver(FenceObserver):
@@ -101,10 +106,24 @@ class ReloadableFenceChain(FenceChain):
     def agent(self) -> AgentFence | None:
         return self._agent
 
-    def stall_ms(self) -> int | None:
-        """Return the longest time that fencing a dead node can take, or None without fencing."""
-        level = self._node.stable_state.cluster.level
-        return longest_stall_ms(self._settings, AgentMetadata(), level) if self._settings else None
+    def stall_ms(self, peer: NodeId) -> int | None:
+        """Return the longest time that fencing `peer` can take, or None if nothing fences it."""
+        if self._settings is None:
+            return None
+        level, hazards = self._node.stable_state.cluster.level, self._node.hazards_of(peer)
+        return longest_stall_ms(self._settings, AgentMetadata(), level, hazards)
+
+    def defect(self, provider: Provider, peer: NodeId | None, name: str) -> str | None:
+        """Return why `provider` would not fence that voter, or None if no reason is known.
+        `peer` is None for a voter that has never connected."""
+        if provider is Provider.AGENT:
+            return self._agent.defect(name) if self._agent else None
+        if provider is Provider.WATCHDOG and peer:
+            return watchdog_defect(self._node.hazards_of(peer))
+        incarnation = self._node.connections.incarnations.get(peer) if peer else None
+        if provider is Provider.PROCESS and incarnation and self._settings:
+            return why_lock_unseen(self._settings.paths.lock_dir, incarnation)
+        return None
 
     def close(self) -> None:
         if self._agent_monitor_task is not None:
@@ -122,6 +141,10 @@ async def start_fencing(
     disks: MemberDisks,
 ) -> tuple[ReloadableFenceChain, MemberReservations | None]:
     """Start the fencing tasks, which end with `owned`. Call this before connecting to peers."""
+    node.reconfigure(hazards=await asyncio.to_thread(host_hazards, settings))
+    if settings.fence.watchdog:
+        watch = partial(report_hazards, lambda: node.config.hazards, feed)
+        owned.callback(start_monitor("hazard monitor", watch).cancel)
     observer = _FenceObserver(feed)
     reservations = reservation = None
     registrations: Registrations | None = None

@@ -21,7 +21,7 @@ UNITS: Final = ("mdclusterd.service", "mdcluster-monitor.service", "mdcluster-ch
 SYSTEMD: Final = Path("/etc/systemd")
 # The service loads softdog itself, because modules-load.d skips it where it is blacklisted.
 _SOFTDOG_DROP_IN: Final = "[Service]\nExecStartPre=+modprobe softdog\n"
-_NO_REBOOT_WATCHDOG: Final = "[Manager]\nRebootWatchdogSec=off\n"
+NO_REBOOT_WATCHDOG: Final = "[Manager]\nRebootWatchdogSec=off\n"
 
 
 def run(command: Sequence[str]) -> CommandResult:
@@ -81,7 +81,7 @@ def prepare_watchdog(device: Path) -> None:
     if not device.exists() or Path("/sys/module/softdog").exists():
         replace_with_backup(SYSTEMD / "system/mdclusterd.service.d/softdog.conf", _SOFTDOG_DROP_IN)
         run_checked("modprobe", "softdog")
-    replace_with_backup(SYSTEMD / "system.conf.d/mdcluster.conf", _NO_REBOOT_WATCHDOG)
+    replace_with_backup(SYSTEMD / "system.conf.d/mdcluster.conf", NO_REBOOT_WATCHDOG)
     if systemd_property("LoadState", "sleep.target") != "masked":
         run_checked("systemctl", "mask", "--no-reload", "sleep.target")
     run_checked("systemctl", "daemon-reload")

@@ -2,7 +2,9 @@
 
 import ast
 import gc
+import os
 import signal
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -16,6 +18,8 @@ settings.load_profile("mdcluster")
 
 # A shell starts background jobs with SIGINT ignored, and the tests' child processes inherit this.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+os.environ["PATH"] = f"{Path(__file__).parent}/support/physical_host:{os.environ['PATH']}"
 
 gc.set_threshold(50_000)  # The default collects garbage so often that it slows the imports.
 

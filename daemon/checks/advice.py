@@ -9,30 +9,25 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 
-from mdcluster.config.fencing import AgentSettings, Options
 from mdcluster.config.settings import PolicySettings, Settings
 from mdcluster.control.checkup import Finding, Topic, warnings
 from mdcluster.control.write_waits import SHORTER_WAIT_TEXT, UNABORTED_TEXT
+from mdcluster.core.model.hazards import Hazard
+from mdcluster.core.rules.cluster.hazards import watchdog_defect
 from mdcluster.core.rules.forecast.facts import FenceMethod, Provider
 from mdcluster.core.rules.forecast.fences import confirmed_ms, released_ms
 from mdcluster.core.watchdog_wait import spared_ms
-from mdcluster.daemon import host_changes
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.host import FIX, known_members
 from mdcluster.daemon.tuning.stalls import long_stalls, nvme_deletions
-from mdcluster.fence.agent.suspended_guests import suspended_guest_advice
+from mdcluster.fence.hazards import host_hazards, is_virtual_machine, watchdog_problems
 from mdcluster.fence.methods import fence_methods
-from mdcluster.fence.reservations.power_loss import KeyPersistence, key_persistence
+from mdcluster.fence.reservations.power_loss import why_forgetful
 from mdcluster.fence.reservations.registrations import devices_matching
 from mdcluster.host import blockdev
 from mdcluster.md.kernel.device.array_device import OLDEST_KERNEL_SERIES, kernel_version
 
 _NAMES_MAX = 8
-_NEW_NAMES = {"port": "plug", "ipaddr": "ip", "udpport": "ipport"}
-_SELECTS_NO_MACHINE = re.compile(
-    r"passw(or)?d|secret|token|community|login|username|identity_file|hexadecimal_kg|auth|cipher"
-    r"|privlvl|lanplus|ssl|ssh|secure|snmp_|method|delay|timeout|wait|retry|verbose|debug|quiet"
-)
 
 
 def advice(settings: Settings, members: Sequence[str] | None = None) -> Iterator[Finding]:
@@ -52,8 +47,6 @@ def daemon_advice(settings: Settings, members: Sequence[str] | None = None) -> I
 
 def manual_advice(settings: Settings, members: Sequence[str]) -> Iterator[Finding]:
     """Yield the advice that a plan of `--setup` or `--fix` adds to its warnings."""
-    yield from warnings(Topic.FENCING, *_shared_fence_targets(settings))
-    yield from warnings(Topic.FENCING, *suspended_guest_advice(settings))
     if listed := settings.fence.reservations:
         yield from warnings(Topic.FENCING, *_volatile_keys([*listed, *members]))
     if settings.driver.kind == "kernel":
@@ -86,34 +79,18 @@ def _deletions(members: Sequence[str]) -> Iterator[str]:
 
 
 def _virtual_watchdog(settings: Settings) -> Iterator[str]:
-    fence = settings.fence
-    is_used = fence.watchdog and "watchdog" in fence.providers(settings.driver.kind)
-    if is_used and not host_changes.run(["systemd-detect-virt", "--vm"]).code:
-        yield (
-            "this host is a virtual machine, whose watchdog stops while it is paused, so it could "
-            "write after it counts as fenced; replace [fence] watchdog by reservations, or by an "
-            "agent with power_on_first"
-        )
-
-
-def _shared_fence_targets(settings: Settings) -> Iterator[str]:
-    agent = settings.fence.agent
-    for names in _nodes_with_one_target(agent) if agent else ():
-        yield (
-            f"the fence options of {' and '.join(names)} select the same machine, so fencing one "
-            "could switch off the other; correct [fence.agent.nodes] and run mdcadm --reload"
-        )
+    """This is no error, because all nodes need a watchdog if one does, even one that only votes."""
+    if settings.fence.watchdog and is_virtual_machine():
+        yield from watchdog_problems((Hazard.VIRTUAL,))
 
 
 def _volatile_keys(patterns: Sequence[str]) -> Iterator[str]:
-    disks = devices_matching(patterns).values()
-    volatile = KeyPersistence.REFUSED, KeyPersistence.FORGOTTEN
-    if names := [path for path in disks if key_persistence(path) in volatile]:
-        yield (
-            f"{_listed(names)} cannot keep reservation keys through a power loss, so the storage "
-            "may refuse the keys, or let a fenced host write after a restart; enable persistence "
-            "(APTPL) at the storage, or fence by an agent instead"
-        )
+    groups = defaultdict(list)
+    for path in devices_matching(patterns).values():
+        if why := why_forgetful(path):
+            groups[why].append(path)
+    for why, paths in groups.items():
+        yield f"reservations cannot fence on {_listed(paths)}: {why}"
 
 
 def _nvme_failover(settings: Settings, members: Sequence[str]) -> Iterator[str]:
@@ -162,26 +139,6 @@ def _listed(names: Collection[str]) -> str:
     return f"{shown} and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else shown
 
 
-def _nodes_with_one_target(agent: AgentSettings) -> Iterator[list[str]]:
-    """Yield the groups of nodes whose fence agent options differ, and yet select the same machine.
-    Equal options have their own finding."""
-    groups = defaultdict(list)
-    for name, own in sorted(agent.nodes.items()):
-        if _target(own) or agent.has_plug_option(name):  # Otherwise the node's name selects it.
-            groups[frozenset(_target(agent.options_of(name)).items())].append(name)
-    for first, *others in groups.values():
-        if set(others) - set(agent.nodes_with_same_options(first)):
-            yield [first, *others]
-
-
-def _target(options: Options) -> dict[str, str]:
-    return {
-        _NEW_NAMES.get(key, key): value
-        for key, value in options.items()
-        if not _SELECTS_NO_MACHINE.search(key)
-    }
-
-
 def takeover_advice(settings: Settings, members: Sequence[str], level: int) -> list[Finding]:
     """Estimate the time from an owner's death until another host has its arrays.
     `members` are the paths of the failovers' disks. The quickest fencing method counts."""
@@ -198,7 +155,10 @@ def _takeover_waits(
     settings: Settings, members: Sequence[str], level: int
 ) -> Iterator[tuple[int, str]]:
     timing, elected_ms = settings.timing, settings.timing.election_max_ms
-    for method in fence_methods(settings, members):
+    hazards = host_hazards(settings)
+    for method in fence_methods(settings, members, hazards):
+        if method.provider is Provider.WATCHDOG and watchdog_defect(hazards):
+            continue
         if how := _how_it_fences(method):
             fenced_ms = confirmed_ms(
                 timing, method, elected_ms, was_writer=False, spared_ms=spared_ms(timing, level)

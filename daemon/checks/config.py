@@ -54,7 +54,8 @@ def _fencing_gaps(settings: Settings, file: ClusterFile) -> Iterator[Finding]:
     if len(file.voters) < 2:
         return
     if fence.agent is None and not has_other:
-        yield from errors(
+        is_asked_for = fence.order == ("reboot",)
+        yield from (warnings if is_asked_for else errors)(
             Topic.FENCING,
             "no fencing is configured, so a dead host blocks recovery until you run mdcadm "
             "--fence-ack; set up [fence] reservations, an agent or a watchdog",

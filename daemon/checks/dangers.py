@@ -23,6 +23,7 @@ from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, array_states, is_cluster_entry
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.daemon.checks.fencing import fencing_dangers
 from mdcluster.daemon.checks.write_caches import cache_dangers
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
 from mdcluster.runtime.journal.store import StoreError, read_entries
@@ -45,7 +46,15 @@ class NodeFacts:
 # A check in a lower layer takes only what it needs, as in `lambda node: check(node.settings)`.
 CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = (
     lambda node: cache_dangers(node.arrays, node.member_paths, node.cluster),
+    lambda node: fencing_dangers(
+        node.settings, node.cluster_file, node.own_node.name, _paths_of_members(node)
+    ),
 )
+
+
+def _paths_of_members(node: NodeFacts) -> list[str]:
+    devices = {one.device for state in node.arrays if not state.released for one in state.members}
+    return [path for device, path in node.member_paths.items() if device in devices]
 
 
 def find_dangers(

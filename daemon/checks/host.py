@@ -1,6 +1,5 @@
 """Checks for host problems that would otherwise stay hidden until a node or a disk fails."""
 
-import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -8,8 +7,10 @@ from typing import Final
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.core.model.cures import mdcadm
+from mdcluster.core.model.hazards import Hazard
 from mdcluster.fence import checks
 from mdcluster.fence.build import host_fencing_problems
+from mdcluster.fence.hazards import host_hazards, watchdog_problems
 from mdcluster.fence.stall import longest_stall_ms, stall_warnings
 from mdcluster.host.blockdev import read_attribute
 from mdcluster.md.kernel.device.array_device import (
@@ -21,13 +22,6 @@ from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
 
 ROOT = Path("/")
-CHRONY_CONFIG_GLOBS: Final = (
-    "etc/chrony.conf",
-    "etc/chrony/chrony.conf",
-    "etc/chrony/conf.d/*.conf",
-)
-CHRONY_DEFAULT_SLEW_PPM: Final = 83333.333
-"""chronyd's default `maxslewrate`: how far it may change the clock's rate (chrony.conf(5))."""
 FIX: Final = mdcadm("--doctor", "--fix")
 
 
@@ -36,13 +30,14 @@ def findings(
 ) -> Iterator[Finding]:
     fence, metadata = settings.fence, checks.metadata_of(settings.fence.agent)
     yield from errors(Topic.FENCING, *host_fencing_problems(settings))
-    if fence.watchdog and (ROOT / "sys/module/softdog").exists():
-        yield from errors(Topic.CLOCKS, *_clock_slew_problems(settings.timing.drift_ppm))
+    hazards = host_hazards(settings)
+    curable = tuple(one for one in hazards if one is not Hazard.VIRTUAL)  # That one is advice.
+    yield from errors(Topic.FENCING, *(f"{x}, or run {FIX}" for x in watchdog_problems(curable)))
     if fence.agent is not None:
         yield from errors(
             Topic.FENCING, *checks.agent_warnings(fence.agent, metadata, settings_file)
         )
-    stall_ms = longest_stall_ms(settings, metadata)
+    stall_ms = longest_stall_ms(settings, metadata, hazards=hazards)
     stalls = stall_warnings(stall_ms, fence.stall_limit_ms, ROOT, assume_stacks=assume_stacks)
     yield from warnings(Topic.TIMEOUTS, *stalls)
     late_writes = checks.timeout_warnings(settings, likely_members(settings))
@@ -101,26 +96,3 @@ def likely_members(settings: Settings) -> list[str]:
     """Return the known members or, if there are none yet, the devices named in the settings."""
     named = [pattern for pattern in settings.driver.members if pattern != PARTITIONS]
     return known_members(settings) or list(candidate_paths(named))
-
-
-def _clock_slew_problems(drift_ppm: int) -> Iterator[str]:
-    """Warn if chronyd can slew the clock so much that softdog resets the host too late."""
-    if not _is_program_running("chronyd"):
-        return
-    files = [path for pattern in CHRONY_CONFIG_GLOBS for path in sorted(ROOT.glob(pattern))]
-    try:
-        text = "\n".join(path.read_text(errors="replace") for path in files)
-    except OSError:  # This user may not be allowed to read chrony's files.
-        return
-    rates = re.findall(r"(?im)^\s*maxslewrate\s+(\d+(?:\.\d*)?)\s*$", text)
-    slew_ppm = float(rates[-1]) if rates else CHRONY_DEFAULT_SLEW_PPM
-    if slew_ppm > drift_ppm:
-        yield (
-            f"chronyd may slew this host's clock by {slew_ppm:.0f} ppm, but softdog is only "
-            f"safe up to {drift_ppm} (drift_ppm); put 'maxslewrate 500' into chrony.conf and "
-            "restart chronyd"
-        )
-
-
-def _is_program_running(program: str) -> bool:
-    return any(read_attribute(process, "comm") == program for process in ROOT.glob("proc/[0-9]*"))

@@ -5,7 +5,7 @@ from pathlib import Path
 from mdcluster.control.provision import DiskInfo
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.reservations.commands import Lun, ReservationError
-from mdcluster.fence.reservations.power_loss import KeyPersistence, key_persistence
+from mdcluster.fence.reservations.power_loss import why_forgetful
 from mdcluster.host import blockdev
 from mdcluster.members.discovery.device_scan import DeviceScan, lock_exclusive, scan_device
 from mdcluster.members.discovery.disks import stable_name
@@ -21,7 +21,7 @@ def describe(path: str) -> DiskInfo:
             lun.check_support()
             reservable = not lun.paths()[0].status().keys
             contents = "" if reservable else "another cluster's reservation keys"
-            reservable &= key_persistence(path) is not KeyPersistence.REFUSED
+            reservable &= not why_forgetful(path)
         except ReservationError:
             pass
     device = blockdev.sysfs_dir(path)

@@ -25,6 +25,7 @@ from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.reasons import Code
 from mdcluster.daemon import host_changes
 from mdcluster.daemon.provision import disks, remedies
+from mdcluster.fence.hazards import is_virtual_machine
 from mdcluster.host.files import decode_text, read_bounded
 from mdcluster.md.kernel.selftest.checks import passed, self_test
 from mdcluster.members.discovery.device_scan import candidate_paths
@@ -55,7 +56,7 @@ class LocalHost:
             key=newest_public_key(state_dir),
             has_state=(state_dir / IDENTITY_FILE).exists(),
             running=self.status() is not None,
-            virtual=not host_changes.run(["systemd-detect-virt", "--vm"]).code,
+            virtual=is_virtual_machine(),
             watchdog_users=tuple(host_changes.watchdog_users()),
         )
 

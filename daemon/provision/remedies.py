@@ -4,17 +4,26 @@ from collections.abc import Collection, Iterator
 from os.path import realpath
 
 from mdcluster.config.settings import Settings
-from mdcluster.control.remedies import Offers, RemedyOffer
+from mdcluster.control.remedies import HostRemedy, Offers, RemedyOffer
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.advice import manual_advice
 from mdcluster.daemon.checks.host import known_members, likely_members
+from mdcluster.daemon.host_changes import NO_REBOOT_WATCHDOG
 from mdcluster.daemon.tuning.apply import apply_fixes
 from mdcluster.daemon.tuning.command_timeouts import command_timeout_fixes
 from mdcluster.daemon.tuning.fix import Fix
 from mdcluster.daemon.tuning.kernel import gate_fixes
 from mdcluster.daemon.tuning.stalls import long_stalls, nvme_deletions
+from mdcluster.fence.hazards import with_systemd_hazards
 from mdcluster.host import blockdev
 from mdcluster.members.discovery.device_scan import candidate_paths, scan_device
+
+_WATCHDOG_FIX = Fix(
+    HostRemedy.WATCHDOG,
+    "etc/systemd/system.conf.d/mdcluster.conf",
+    NO_REBOOT_WATCHDOG,
+    ("systemctl", "mask", "sleep.target"),  # This also makes systemd read the file.
+)
 
 
 def offers(settings: Settings, wwids: Collection[str]) -> Offers:
@@ -50,6 +59,9 @@ def _fixes(settings: Settings, members: list[str]) -> Iterator[tuple[str, Fix]]:
     yield from ((member, fix) for member, one in nvme_deletions(members) for fix in one.fixes)
     for member in members:
         yield from ((member, fix) for fix in command_timeout_fixes(member, settings.timing))
+    # A host without members is being set up, which prepares its watchdog anyway.
+    if settings.fence.watchdog and known_members(settings) and with_systemd_hazards(()):
+        yield "", _WATCHDOG_FIX
     if settings.driver.kind != "kernel":
         return
     yield from (("", fix) for fix in gate_fixes(host.ROOT))

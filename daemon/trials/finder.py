@@ -5,13 +5,14 @@ parts of the daemon have observed.
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.events import NodeSpec
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.failover import Unfitness
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.failover.lifecycle import clipped
@@ -65,7 +66,7 @@ class FactFinder:
             lambda: None, lambda _: check.defects_by_reading(self._manual_arrays())
         )
         self._host = HostTrials(live.settings, core, mesh, self._arrays_for_driver)
-        self._methods = PeriodicCheck(self._settings, self._fence_methods)
+        self._methods = PeriodicCheck(self._fence_setup, lambda setup: self._fence_methods(*setup))
         self._starts = PeriodicCheck(
             self._failover_setup,
             lambda _: agent_link.start_problems(),
@@ -106,7 +107,7 @@ class FactFinder:
         driver_problem, unstartable = self._driver_findings()
         return NodeFacts(
             age_ms=boottime_ms() - min(check.checked_ms for check in self._checks),
-            fencing=tuple(replace(x, defects=self._fence_defects(x.provider)) for x in methods),
+            fencing=self._with_defects(methods),
             members=(*members, *self._manual_defects(), *self._failing_open_members()),
             witness_problem=self._witness_problem() or "",
             agent_problem=self._link.agent_problem or host.orders_problem or "",
@@ -130,14 +131,16 @@ class FactFinder:
             after = replace(after, cluster=replace(after.cluster, witness=None))
         if settings.fence == self._live.settings.fence or line.name not in after.facts:
             return after
-        methods = await self._fence_methods(with_live_timing(settings, self._node))
+        _, hazards = self._fence_setup()
+        methods = await self._fence_methods(with_live_timing(settings, self._node), hazards)
         known = settings.fence.agent.nodes if settings.fence.agent else ()
         gaps = tuple(
             FenceDefect(name, f"there is no [fence.agent.nodes.{name}] in the settings")
             for name in sorted(after.alive.difference(known))
         )
         methods = tuple(
-            replace(one, defects=gaps) if one.provider is Provider.AGENT else one for one in methods
+            replace(one, defects=gaps) if one.provider is Provider.AGENT else one
+            for one in self._with_defects(methods)
         )
         own = replace(after.facts[line.name], fencing=methods)
         return replace(after, facts={**after.facts, line.name: own})
@@ -230,25 +233,35 @@ class FactFinder:
         voters = self._node.stable_state.cluster.voters
         return tuple(voter.name for voter in voters if voter.node not in heard)
 
-    def _settings(self) -> Settings:
-        return with_live_timing(self._live.settings, self._node)
+    def _fence_setup(self) -> tuple[Settings, Hazards]:
+        voters = (voter.node for voter in self._node.stable_state.cluster.voters if voter.node)
+        hazards = {hazard for voter in voters for hazard in self._node.hazards_of(voter)}
+        return with_live_timing(self._live.settings, self._node), tuple(sorted(hazards))
 
-    async def _fence_methods(self, settings: Settings) -> tuple[FenceMethod, ...]:
+    async def _fence_methods(self, settings: Settings, hazards: Hazards) -> tuple[FenceMethod, ...]:
         if not settings.fence.reservations:
-            return fence_methods(settings, ())
+            return fence_methods(settings, (), hazards)
         paths = self._registry.paths
         members = (one.device for state in self._arrays() for one in state.writable)
         known = [paths[device] for device in members if device in paths]
-        return await asyncio.to_thread(fence_methods, settings, known)
+        return await asyncio.to_thread(fence_methods, settings, known, hazards)
+
+    def _with_defects(self, methods: Iterable[FenceMethod]) -> tuple[FenceMethod, ...]:
+        """The process lock is on by default. If it reaches no peer, the nodes are on separate
+        hosts, so it is left out like a method that is not configured."""
+        found = (replace(one, defects=self._fence_defects(one.provider)) for one in methods)
+        peers = max(len(self._node.stable_state.cluster.voters) - 1, 1)
+        return tuple(
+            x for x in found if x.provider is not Provider.PROCESS or len(x.defects) < peers
+        )
 
     def _fence_defects(self, provider: Provider) -> tuple[FenceDefect, ...]:
         if provider is Provider.RESERVATION and not self._node.env.config.uses_reservations:
             return (FenceDefect("", "its key could not be registered at start-up; see its log"),)
-        if provider is not Provider.AGENT or (agent := self._effects.fencing.agent) is None:
-            return ()
-        view = self._view()
-        peers = (voter.name for voter in view.cluster.voters if voter.node != view.me.node)
-        return tuple(FenceDefect(x, clipped(why)) for x in peers if (why := agent.defect(x)))
+        me, defect = self._node.env.me.node, self._effects.fencing.defect
+        peers = (voter for voter in self._node.stable_state.cluster.voters if voter.node != me)
+        found = ((peer.name, defect(provider, peer.node, peer.name)) for peer in peers)
+        return tuple(FenceDefect(name, clipped(why)) for name, why in found if why)
 
     def _witness_problem(self) -> str | None:
         view = self._view()

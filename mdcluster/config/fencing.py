@@ -22,6 +22,12 @@ STATUS_INTERVAL_RANGE_MS = (1_000, 86_400_000)
 
 Options = Mapping[str, str]
 
+_NEW_NAMES = {"port": "plug", "ipaddr": "ip", "udpport": "ipport"}
+_SELECTS_NO_MACHINE = re.compile(
+    r"passw(or)?d|secret|token|community|login|username|identity_file|hexadecimal_kg|auth|cipher"
+    r"|privlvl|lanplus|ssl|ssh|secure|snmp_|method|delay|timeout|wait|retry|verbose|debug|quiet"
+)
+
 
 @dataclass(frozen=True, slots=True)
 class AgentSettings:
@@ -39,25 +45,36 @@ class AgentSettings:
     verify: bool = True  # True requires the agent to report the host as off.
     action: str = "off"  # "reboot" powers the host on again afterwards.
     status_interval_ms: int = 75_000  # how often a working power switch is asked for its status
-    power_on_first: bool = False  # True resumes a suspended virtual machine before the power-off.
+    power_on_first: bool = False  # True treats every host like a virtual machine.
 
     def options_of(self, node: str) -> Options:
         return {**self.options, **self.nodes.get(node, {})}
 
+    def target_of(self, node: str) -> Options:
+        """Return the options that can select a machine, as opposed to a login or a timeout."""
+        return _target(self.options_of(node))
+
+    def nodes_with_same_target(self, node: str) -> list[str]:
+        target = self.target_of(node)
+        return [name for name in self.nodes if name != node and self.target_of(name) == target]
+
     def nodes_with_same_options(self, node: str) -> list[str]:
         """Return the other nodes whose fence agent options select the same machine as `node`'s.
-        A node without options of its own is selected by name, so it matches no other node."""
-
-        def selection(name: str) -> Options:
-            return {key: value for key, value in self.options_of(name).items() if key != "delay"}
-
-        has_own = self.nodes.get(node, {}).keys() - {"delay"} or self.has_plug_option(node)
-        others = (name for name in self.nodes if name != node and has_own)
-        return [name for name in others if selection(name) == selection(node)]
+        A node without such options of its own is selected by name, so it matches no other node."""
+        has_own = _target(self.nodes.get(node, {})) or self.has_plug_option(node)
+        return self.nodes_with_same_target(node) if has_own else []
 
     def has_plug_option(self, node: str) -> bool:
         """Return whether an option names `node`'s outlet. Some agents default to the node name."""
         return not self.options_of(node).keys().isdisjoint({"plug", "port"})
+
+
+def _target(options: Options) -> Options:
+    return {
+        _NEW_NAMES.get(key, key): value
+        for key, value in options.items()
+        if not _SELECTS_NO_MACHINE.search(key)
+    }
 
 
 @dataclass(frozen=True, slots=True)

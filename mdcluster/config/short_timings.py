@@ -1,4 +1,4 @@
-"""The timings of `mdcadm --setup --short-timings`, with which a watchdog fences in about 22 s."""
+"""The timings of `mdcadm --setup --short-timings`, with which a watchdog fences in about 23 s."""
 
 from typing import Final
 

@@ -16,6 +16,7 @@ class HostRemedy(StrEnum):
     GATE_TIMEOUT = "gate-timeout"
     PANIC = "panic"
     COMMAND_TIMEOUT = "command-timeout"
+    WATCHDOG = "watchdog"
 
 
 class RemedyOffer(NamedTuple):

@@ -61,28 +61,10 @@ def check_agent_node_names(settings: Settings, names: Iterable[str]) -> None:
 
 
 def host_fencing_problems(settings: Settings) -> Iterator[str]:
-    """Yield the problems of this host that would make its watchdog or fence agent ineffective."""
-    watchdog, agent = settings.fence.watchdog, settings.fence.agent
-    if watchdog is not None:
-        yield from _systemd_watchdog_warnings()
+    """Yield the problems of this host that would make its fence agent ineffective."""
+    agent = settings.fence.agent
     if agent is not None and not os.access(agent.command, os.X_OK):
         yield f"[fence.agent] command: {agent.command} is not an executable program"
-
-
-def _systemd_watchdog_warnings() -> Iterator[str]:
-    """Warn about systemd settings that keep the watchdog from resetting this host in time."""
-    # By default, systemd takes over the watchdog during a reboot.
-    if systemd_property("RebootWatchdogUSec") not in ("", "0"):
-        yield (
-            "[fence] watchdog: systemd keeps feeding it during a reboot, while other nodes "
-            "consider this host fenced; set RebootWatchdogSec=off in /etc/systemd/system.conf "
-            "and reboot"
-        )
-    if systemd_property("LoadState", "sleep.target") == "loaded":
-        yield (
-            "[fence] watchdog: it stops during suspend, so this host could wake up and corrupt "
-            "data after being considered fenced; run systemctl mask sleep.target"
-        )
 
 
 def systemd_property(name: str, *unit: str) -> str:
@@ -112,4 +94,6 @@ def describe_fencing(settings: Settings) -> Iterator[str]:
     yield "A silent node counts as fenced once one of these holds, checked in this order:"
     for name in settings.fence.providers(settings.driver.kind):
         yield f"  {name}: {texts[name]}."
+    if settings.fence.watchdog:
+        yield "  (A watchdog does not count for a virtual machine, or a host that can sleep.)"
     yield "  manual: an administrator runs mdcadm --fence-ack NODE."

@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from mdcluster.config.settings import Settings
+from mdcluster.fence.hazards import host_hazards
 from mdcluster.fence.stall import power_off_ms
 
 TOKEN_MS = 3_000
@@ -35,7 +36,8 @@ def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[s
         )
     if nodes % 2 == 0 and _TIE_BREAKER.search(conf):
         consensus_ms = _config_number(conf, "consensus", round(token_ms * CONSENSUS_TO_TOKEN_RATIO))
-        yield from _tie_breaker_warnings(token_ms + consensus_ms, power_off_ms(settings))
+        off_ms = power_off_ms(settings, host_hazards(settings))
+        yield from _tie_breaker_warnings(token_ms + consensus_ms, off_ms)
     if _DLM_FENCING_OFF.search(
         _read_config(root, "etc/dlm/dlm.conf", "etc/default/dlm", "etc/sysconfig/dlm")
     ):

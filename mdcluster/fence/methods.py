@@ -3,23 +3,31 @@
 from collections.abc import Iterable
 
 from mdcluster.config.settings import Settings
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.rules.forecast.facts import FenceMethod, Provider
+from mdcluster.fence.agent.metadata import AgentMetadata
+from mdcluster.fence.agent.suspended_guests import powers_on_first
 from mdcluster.fence.build import settle_ms
 from mdcluster.fence.reservations.commands import Lun
 from mdcluster.fence.stall import POWER_OFF_MS
 
 
-def fence_methods(settings: Settings, members: Iterable[str]) -> tuple[FenceMethod, ...]:
-    """Return the configured methods, without defects. `members` are paths. The call blocks."""
+def fence_methods(
+    settings: Settings, members: Iterable[str], hazards: Hazards = ()
+) -> tuple[FenceMethod, ...]:
+    """Return the configured methods, without defects. `members` are paths, and `hazards` are those
+    of the hosts to be fenced. The call blocks."""
     names = settings.fence.providers(settings.driver.kind)
     providers = (provider for provider in Provider if provider in names)
-    return tuple(FenceMethod(one, _action_ms(settings, one, members)) for one in providers)
+    return tuple(FenceMethod(one, _action_ms(settings, one, members, hazards)) for one in providers)
 
 
-def _action_ms(settings: Settings, provider: Provider, members: Iterable[str]) -> int:
+def _action_ms(
+    settings: Settings, provider: Provider, members: Iterable[str], hazards: Hazards
+) -> int:
     if provider is Provider.AGENT:
         agent = settings.fence.agent
-        runs = 2 if agent and agent.power_on_first else 1
+        runs = 2 if agent and powers_on_first(agent, AgentMetadata(), hazards) else 1
         return runs * POWER_OFF_MS + settle_ms(settings)
     if provider is not Provider.RESERVATION:
         return 0

@@ -29,6 +29,7 @@ from mdcluster.fence.provider import Confirmed, NotConfirmed
 DEADLINE_S = 2.0
 LOCK_FILE_LINES_KEPT = 32
 _SERVICES_RETRY_MS = 200
+_UNSEEN_TEXT = "its process lock is on another host, or in another lock_dir"
 _FILE_MAX_BYTES = 16 * 1024
 _INCARNATION_LINE = re.compile(rb"mdcluster-life 1 ([0-9a-f-]{36}) ([!-~]{1,64})\n")
 _NODE_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -97,10 +98,23 @@ class ProcessFence:
         return await asyncio.to_thread(confirm_by_lock, self._lock_dir, ask.incarnation)
 
 
-def confirm_by_lock(lock_dir: Path, incarnation: Incarnation) -> Confirmed | NotConfirmed:
+def why_lock_unseen(lock_dir: Path, incarnation: Incarnation) -> str | None:
+    """Return why this node could not see the incarnation's daemon exit, or None if it could."""
+    if isinstance(opened := _open_lock_file(lock_dir, incarnation), NotConfirmed):
+        return _UNSEEN_TEXT
+    try:
+        is_listed = (incarnation.node, incarnation.boot_id) in _read_incarnations(opened)
+    except OSError:
+        is_listed = False
+    finally:
+        os.close(opened)
+    return None if is_listed else _UNSEEN_TEXT
+
+
+def _open_lock_file(lock_dir: Path, incarnation: Incarnation) -> int | NotConfirmed:
     try:
         path = _lock_path(lock_dir, incarnation)
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
+        return os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
     except FileNotFoundError:
         return NotConfirmed(
             f"there is no process lock {path}: that node ran on another machine or with another "
@@ -108,6 +122,12 @@ def confirm_by_lock(lock_dir: Path, incarnation: Incarnation) -> Confirmed | Not
         )
     except (OSError, LockError) as error:
         return NotConfirmed(f"the process lock of node {incarnation.node} cannot be read: {error}")
+
+
+def confirm_by_lock(lock_dir: Path, incarnation: Incarnation) -> Confirmed | NotConfirmed:
+    if isinstance(fd := _open_lock_file(lock_dir, incarnation), NotConfirmed):
+        return fd
+    path = _lock_path(lock_dir, incarnation)
     try:
         return _evaluate_lock_file(fd, path, incarnation)
     except OSError as error:

@@ -6,8 +6,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from mdcluster.config.settings import Settings
+from mdcluster.core.model.hazards import Hazards
+from mdcluster.core.rules.cluster.hazards import watchdog_defect
 from mdcluster.core.timing import Timing
 from mdcluster.fence.agent.metadata import AgentMetadata, seconds_as_ms
+from mdcluster.fence.agent.suspended_guests import powers_on_first
 from mdcluster.fence.build import settle_ms
 from mdcluster.fence.provider import RESTART_GRACE_MS
 from mdcluster.fence.watchdog.spared_wait import configured_spared_ms
@@ -26,7 +29,7 @@ SANLOCK_STALL_MS_PER_TIMEOUT_S = 6_000
 
 
 def stall_ms_by_provider(
-    settings: Settings, metadata: AgentMetadata, level: int = 0
+    settings: Settings, metadata: AgentMetadata, level: int, hazards: Hazards
 ) -> dict[str, int]:
     """Return the worst-case write stall with each fencing method, if its first attempt succeeds.
 
@@ -42,26 +45,27 @@ def stall_ms_by_provider(
         # Assume a preemption without an abort, after which writes in flight must still land.
         found["reservation"] = start_ms + timing.probe_deadline_ms + timing.write_settle_ms
     if agent is not None and agent.nodes and not metadata.why_unusable(agent):
-        runs = 2 if agent.power_on_first else 1
+        runs = 2 if powers_on_first(agent, metadata, hazards) else 1
         found["agent"] = start_ms + max(
             seconds_as_ms(agent.options_of(node), "delay")
             + max(runs * metadata.deadline_ms(agent, node) + settle_ms(settings), reboot_ms)
             for node in agent.nodes
         )
-    if timing.watchdog_fence_ms is not None:
+    if timing.watchdog_fence_ms is not None and not watchdog_defect(hazards):
         found["watchdog"] = timing.watchdog_fence_ms - configured_spared_ms(settings, level)
     return {
         name: _two_elections_ms(timing) + ms + RESUME_AFTER_FENCE_MS for name, ms in found.items()
     }
 
 
-def power_off_ms(settings: Settings) -> int | None:
+def power_off_ms(settings: Settings, hazards: Hazards = ()) -> int | None:
     """Return the time until an isolated host is powered off or reset, or None if it never is."""
     timing, agent = settings.timing, settings.fence.agent
-    found = [timing.watchdog_reset_ms] if timing.watchdog_ms else []
+    has_watchdog = timing.watchdog_ms and not watchdog_defect(hazards)
+    found = [timing.watchdog_reset_ms] if has_watchdog else []
     if agent is not None and agent.nodes:
         delay_ms = max(seconds_as_ms(agent.options_of(node), "delay") for node in agent.nodes)
-        run_ms = POWER_OFF_MS * (2 if agent.power_on_first else 1)
+        run_ms = POWER_OFF_MS * (2 if powers_on_first(agent, AgentMetadata(), hazards) else 1)
         found.append(_two_elections_ms(timing) + _wait_before_fence_ms(timing) + delay_ms + run_ms)
     return min(found, default=None)
 
@@ -74,10 +78,12 @@ def _two_elections_ms(timing: Timing) -> int:
     return 2 * (2 * timing.election_max_ms - timing.election_min_ms)
 
 
-def longest_stall_ms(settings: Settings, metadata: AgentMetadata, level: int = 0) -> int | None:
-    """Return the longest write stall after a host dies, or None if fencing is manual.
-    A watchdog cannot fail, so its time bounds the stall whatever the other fencing methods do."""
-    found = stall_ms_by_provider(settings, metadata, level)
+def longest_stall_ms(
+    settings: Settings, metadata: AgentMetadata, level: int = 0, hazards: Hazards = ()
+) -> int | None:
+    """Return the longest write stall after a host with these hazards dies, or None if fencing is
+    manual. A watchdog that counts cannot fail, so it bounds the stall whatever the others do."""
+    found = stall_ms_by_provider(settings, metadata, level, hazards)
     return found.get("watchdog", max(found.values(), default=None))
 
 

@@ -26,14 +26,14 @@ SILENCE_MAX_S = 3600
 
 
 class FenceDrill:
-    """Tests fencing by making a node stop answering. `limit_ms` returns the time allowed, or None
+    """Tests fencing by making a node stop answering. `limit_ms` returns a node's time, or None
     without fencing. `drop_messages_for` drops this node's protocol messages for some seconds."""
 
     def __init__(
         self,
         remote_calls: RemoteCalls,
         view: Callable[[], NodeView],
-        limit_ms: Callable[[], int | None],
+        limit_ms: Callable[[NodeId], int | None],
         drop_messages_for: Callable[[float], None],
     ) -> None:
         self._remote_calls = remote_calls
@@ -83,7 +83,7 @@ class FenceDrill:
         answering = (view.up | {None, view.me.node}) - view.suspects
         if node == view.me.node or view.me.node not in voters:
             cause, cure = "this node cannot watch the drill", "run it on another voter"
-        elif (limit_ms := self._limit_ms()) is None:
+        elif (limit_ms := self._limit_ms(node)) is None:
             cause = "a drill needs a fence agent, reservations or a watchdog, and there is none"
             cure = "configure one in [fence], or in a sandbox kill the node's daemon instead"
         elif node not in voters or not _incarnations(view, node):

@@ -1,6 +1,7 @@
 """Fencing of real daemons through a fence agent, and start-up with an unusable watchdog."""
 
 import json
+import os
 import stat
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,6 +26,12 @@ def agent(tmp_path: Path) -> Path:
     path.write_text(AGENT)
     path.chmod(path.stat().st_mode | stat.S_IXUSR)
     return path
+
+
+@pytest.fixture
+def virtual_hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "systemd-detect-virt").symlink_to("/bin/true")
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
 
 
 @pytest.fixture
@@ -137,3 +144,18 @@ def test_a_host_that_is_in_no_clusterips_is_never_switched_off(tmp_path: Path) -
         done = fork_server.run(cluster["a"].command("--check"))
     assert done.returncode == 1
     assert "[fence.agent.nodes.aa]: clusterips has no such node; its nodes are a" in done.stderr
+
+
+def test_a_virtual_machine_is_switched_on_before_it_is_switched_off(
+    virtual_hosts: None, cluster: TracedCluster, agent: Path
+) -> None:
+    (log := agent.with_name("fence_process.log")).touch()
+    writer = cluster.writer()
+    victim = next(d for d in cluster.live_daemons if d is not writer)
+    recorded = f"hazards for the fencing of {victim.name}: virtual"
+    cluster.until(lambda: recorded in run_mdcadm(writer, "--history").stdout, "it is recorded")
+    victim.freeze()
+    writer.until_event("node_fenced")
+    victim.wait_exit()
+    actions = [line for line in log.read_text().splitlines() if not line.startswith("status")]
+    assert actions == [f"on {victim.pid}", f"off {victim.pid}"]

@@ -1,6 +1,7 @@
 """The forecast with real daemons: their facts, the health that follows, and commands' warnings."""
 
 import json
+import re
 import shutil
 from itertools import product
 
@@ -164,6 +165,15 @@ def test_a_fence_agent_that_is_broken_only_on_the_survivors(tmp_path):
         assert "b could not fence a" in cluster.loss_of("a")[1]
         (tmp_path / "agent-b-broken").unlink()
         cluster.until(lambda: cluster.loss_of("a")[0]["verdict"] == "moves", "b has tried again")
+
+
+def test_a_process_lock_on_another_host_fences_nobody(tmp_path):
+    with Standbys(tmp_path) as cluster:
+        config = cluster.daemons["a"].config
+        config.write_text(re.sub(r"(lock_dir = .*)(['\"])", r"\1-of-a\2", config.read_text()))
+        cluster.start_failover()
+        cluster.until(lambda: "process lock is on another" in cluster.loss_of("a")[1], "it is seen")
+        assert cluster.loss_of("a")[0]["verdict"] == "stops"
 
 
 def test_a_level_limit_below_the_floor_does_not_switch_the_forecast_off(tmp_path):

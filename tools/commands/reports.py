@@ -194,13 +194,15 @@ def check_timing(command: Command, output: Output) -> int:
     from mdcluster.core.timing import safety_proof_text, violations  # noqa: PLC0415
     from mdcluster.fence.build import describe_fencing  # noqa: PLC0415
     from mdcluster.fence.checks import metadata_of  # noqa: PLC0415
+    from mdcluster.fence.hazards import host_hazards  # noqa: PLC0415
     from mdcluster.fence.stall import describe_stall, longest_stall_ms  # noqa: PLC0415
     from mdcluster.fence.watchdog.spared_wait import configured_spared_ms  # noqa: PLC0415
 
     path = command.options.get("config", str(SETTINGS_FILE))
     settings = load_settings(path, required=command.has("config"))
     timing, fencing = settings.timing, list(describe_fencing(settings))
-    stall_ms = longest_stall_ms(settings, metadata_of(settings.fence.agent))
+    metadata = metadata_of(settings.fence.agent)
+    stall_ms = longest_stall_ms(settings, metadata, hazards=host_hazards(settings))
     spared = configured_spared_ms(settings)
     proof_lines, broken = safety_proof_text(timing, spared), violations(timing)
     if command.has("json"):

@@ -72,11 +72,39 @@ def shared_disks(seen: Sequence[Sequence[DiskInfo]]) -> list[SharedDisk]:
     return found
 
 
-def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> TomlTable:
+def hosts_that_only_vote(seen: Mapping[str, Sequence[DiskInfo]]) -> set[str]:
+    """Return the hosts that share no disk, provided that others do. `seen` has each host's."""
+    serials = {name: {disk.serial for disk in disks} - {""} for name, disks in seen.items()}
+    counts = Counter(serial for own in serials.values() for serial in own)
+    apart = {name for name, own in serials.items() if all(counts[one] == 1 for one in own)}
+    return apart if len(apart) < len(seen) else set()
+
+
+def check_virtual_hosts(settings: Settings, virtual: Sequence[str]) -> None:
+    """Refuse a watchdog as the only method for these hosts, which are virtual and have disks."""
+    fence = settings.fence
+    has_agent = fence.agent is not None and not settings.sites.devices
+    if virtual and fence.watchdog and not (fence.reservations or has_agent):
+        raise _no_method_error(virtual)
+
+
+def _no_method_error(virtual: Sequence[str]) -> SetupError:
+    return SetupError(
+        f"a watchdog cannot fence {', '.join(virtual)}, because it stops while a virtual machine "
+        "is paused. Use disks that support persistent reservations, or add --fence-agent=AGENT "
+        'and use no watchdog. To confirm each fence by hand instead, put order = ["reboot"] '
+        "into [fence] of /etc/mdcluster.toml"
+    )
+
+
+def pick_fencing(
+    settings: Settings, disks: Sequence[SharedDisk], virtual: Sequence[str]
+) -> TomlTable:
     """Return the fencing settings to add. `disks` must not include the quorum disk.
 
     A watchdog is the last resort, since it resets all hosts during a long loss of quorum. In a
     multi-site cluster a fence agent is not enough, because fence devices fail with their site.
+    A watchdog cannot fence the `virtual` hosts, so raise SetupError if they have nothing else.
     """
     fence = settings.fence
     if fence.reservations or fence.watchdog or fence.order or settings.driver.kind != "kernel":
@@ -85,8 +113,10 @@ def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> TomlTable:
     if len(free) > 1 and all(disk.reservable for disk in free):
         paths = sorted(disk.path for disk in free)
         return {"fence": {"reservations": paths, "reserve_all_members": True}}
-    if fence.agent is not None and not settings.sites.devices:
+    if fence.agent is not None and (virtual or not settings.sites.devices):
         return {}
+    if virtual:
+        raise _no_method_error(virtual)
     return {"fence": {"watchdog": WATCHDOG}, "timing": {"watchdog_ms": WATCHDOG_MS}}
 
 
@@ -113,17 +143,11 @@ def check_cluster(settings: Settings, nodes: Sequence[NodeLine]) -> None:
         raise SetupError(found[0].text)
 
 
-def fencing_and_quorum_risks(
-    settings: Settings, voters: int, virtual: Mapping[str, bool]
-) -> Iterator[str]:
+def fencing_and_quorum_risks(settings: Settings, voters: int) -> Iterator[str]:
     fence = settings.fence
     if voters == 2 and not settings.quorum.location:
         yield "two voters and no witness: when one fails, the other suspends all writes"
     if fence.watchdog:
         yield "the watchdog resets a host with arrays that has had no quorum for some seconds"
-    guests = [name for name, is_virtual in virtual.items() if is_virtual]
-    if fence.watchdog and guests:
-        yield (
-            f"a watchdog cannot fence a paused virtual machine: never pause {', '.join(guests)}, "
-            "or fence only by reservations or by an agent with power_on_first"
-        )
+    if settings.sites.devices and fence.agent and not (fence.reservations or fence.watchdog):
+        yield "the fence agent cannot reach a lost site, so you must then run mdcadm --fence-ack"

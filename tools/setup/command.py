@@ -82,7 +82,7 @@ def _confirm(plan: SetupPlan, command: Command, output: Output) -> None:
 
 
 def _accepted_cures(plan: SetupPlan, command: Command, output: Output) -> Iterator[SetupStep]:
-    """`--yes` alone accepts no cure, because scripts gave it before plans had any."""
+    """`--yes` alone accepts only the cures that safety needs. The others need `--fix` too."""
     if not command.has("yes"):
         for cure in plan.cures:
             if (answer := output.ask(cure.text, "Apply this cure? (y/n) ")) is None:
@@ -91,8 +91,11 @@ def _accepted_cures(plan: SetupPlan, command: Command, output: Output) -> Iterat
                 yield cure
     elif command.has("fix"):
         yield from plan.cures
-    elif plan.cures:
-        output.info("the cures are left out, because --fix is not given")
+    else:
+        yield from plan.required_cures
+        if len(plan.cures) > len(plan.required_cures):
+            which = "the other cures" if plan.required_cures else "the cures"
+            output.info(f"{which} are left out, because --fix is not given")
 
 
 def _check_required_cures(plan: SetupPlan, command: Command) -> None:
@@ -100,8 +103,8 @@ def _check_required_cures(plan: SetupPlan, command: Command) -> None:
     declined = [cure for cure in plan.required_cures if cure not in plan.cures]
     if declined and command.action != "doctor":
         raise SetupError(
-            "nothing was changed, because the short timings are unsafe without this cure: "
-            f"{declined[0].text}\naccept it when asked, or add --fix to --yes"
+            "nothing was changed, because the cluster is unsafe without this cure: "
+            f"{declined[0].text}\naccept it when asked, or add --yes"
         )
 
 

@@ -49,8 +49,10 @@ def plan(
     seen = _disks_by_host(hosts, settings) if is_new else [[]]
     disks = _shared_disks(seen, witness)
     if is_new:
-        text = files.with_settings(text, choices.pick_fencing(settings, disks))
+        virtual = _virtual_hosts(hosts, lines, seen)
+        text = files.with_settings(text, choices.pick_fencing(settings, disks, virtual))
         settings = files.parse_planned_settings(text)
+        choices.check_virtual_hosts(settings, virtual)
     if "timing" in requested:
         text = files.with_settings(text, _short_watchdog(settings, is_new=is_new))
         settings = files.parse_planned_settings(text)
@@ -64,15 +66,23 @@ def plan(
     if is_new:
         made.sections["Disks that all hosts see"] = list(map(_disk_row, disks)) or ["none"]
     made.sections["Settings"] = files.display_lines(text)
-    virtual = {host.name: host.survey.virtual for host in hosts}
     made.sections["Warnings"] = [
         *steps.configuration_warnings(settings, lines, hosts),
-        *choices.fencing_and_quorum_risks(settings, len(voters), virtual),
+        *choices.fencing_and_quorum_risks(settings, len(voters)),
         *_short_timing_risks(settings),
     ]
     blank = {disk.path for disk in disks if not disk.unusable_reason}
     add_cures(made, dict.fromkeys(hosts, text), [x.serial for x in seen[0] if x.path in blank])
     return made
+
+
+def _virtual_hosts(
+    hosts: Sequence[HostSession], lines: Sequence[NodeLine], seen: Sequence[Sequence[DiskInfo]]
+) -> list[str]:
+    """Return the virtual machines whose fence a takeover could wait for."""
+    spared = choices.hosts_that_only_vote({x.name: own for x, own in zip(hosts, seen, strict=True)})
+    spared |= {line.name for line in lines if line.spectator}
+    return [host.name for host in hosts if host.survey.virtual and host.name not in spared]
 
 
 def _short_watchdog(settings: Settings, *, is_new: bool) -> TomlTable:

@@ -5,7 +5,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from mdcluster.config.short_timings import has_short_timings
 from mdcluster.control.json_records import from_json
 from mdcluster.control.provision import ConfigFile, ProvisionOp
 from mdcluster.control.remedies import MULTIPATH_TIMEOUT_S, TRANSPORT_TIMEOUT_S, HostRemedy, Offers
@@ -40,13 +39,17 @@ _TEXTS = {
         "lower the disks' command timeout to device_timeout_ms, as the short timings require; a "
         "command that the storage answers more slowly is aborted"
     ),
+    HostRemedy.WATCHDOG: (
+        "turn off systemd's RebootWatchdogSec and mask sleep.target, so that the watchdog counts "
+        "as a fence"
+    ),
 }
 
 
 class _Cure(NamedTuple):
     step: SetupStep
     places: list[str]
-    is_required: bool = False  # Without it, the short timings would confirm a fence too early.
+    is_required: bool = False  # Without it, a fence could be confirmed too early.
 
 
 def offers_of(host: HostSession, settings: str, wwids: Sequence[str] = ()) -> Offers:
@@ -103,7 +106,7 @@ def _settings_cures(texts: Mapping[HostSession, str], timeout_ms: int) -> Iterat
             "that no fenced host's write lands late; fencing can take that long"
         )
         cure = _settings_cure(text, hosts, {"timing": {"device_timeout_ms": timeout_ms}})
-        yield cure._replace(is_required=any(has_short_timings(settings[x].timing) for x in hosts))
+        yield cure._replace(is_required=True)
     drivers = {host: one.driver for host, one in settings.items()}
     if hosts := [x for x, one in drivers.items() if one.kind == "kernel" and not one.error_gate]:
         text = (

@@ -48,6 +48,10 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
     voters = [node.name for node in (*others.values(), line) if not node.spectator]
     choices.check_cluster(settings, [*others.values(), line])
     _check_new_host(new, others, text, force=force)
+    if new.survey.virtual and settings.fence.watchdog and not line.spectator:
+        seen = {host.name: host.disks(*settings.driver.members) for host in (*members, new)}
+        if new.name not in choices.hosts_that_only_vote(seen):
+            choices.check_virtual_hosts(settings, [new.name])
 
     def write_new() -> None:
         # Write mdcluster.toml first: it names the state directory, where the new key is stored.
@@ -137,7 +141,7 @@ def plan_remove(sessions: Sessions, name: str) -> SetupPlan:
     made = SetupPlan(members[0], list(_removal_steps(name, members, leaver, has_spare_vote=spare)))
     made.sections["Remaining nodes"] = list(others)
     settings = files.parse_planned_settings(local.config_texts[ConfigFile.SETTINGS])
-    warnings = list(choices.fencing_and_quorum_risks(settings, len(voters), {}))
+    warnings = list(choices.fencing_and_quorum_risks(settings, len(voters)))
     if not leaver:
         warnings.append(f"{name} cannot be reached; disable mdclusterd before it returns")
     warnings += _lost_standbys(status, name, [node.name for node in voters])

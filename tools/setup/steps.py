@@ -33,7 +33,7 @@ class SetupPlan:
     steps: list[SetupStep] = field(default_factory=list)
     sections: dict[str, list[str]] = field(default_factory=dict)  # summary lines, by title
     cures: list[SetupStep] = field(default_factory=list)  # last steps, each only with consent
-    required_cures: list[SetupStep] = field(default_factory=list)  # those that short timings need
+    required_cures: list[SetupStep] = field(default_factory=list)  # those that safety needs
 
 
 def step_on_all(

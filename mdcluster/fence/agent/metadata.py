@@ -13,6 +13,7 @@ METADATA_TIMEOUT_S = 20.0
 DEFAULT_TIMEOUTS_S = {"login_timeout": 5, "shell_timeout": 3, "power_wait": 0, "power_timeout": 20}
 """The default timeouts of ClusterLabs' fencing library, used if an agent publishes none."""
 DEADLINE_MARGIN_MS = 10_000
+_NAMING_OPTIONS = ("plug", "port", "nodename")
 _FALSE_WORDS = ("0", "no", "off", "false")
 
 
@@ -23,6 +24,7 @@ class AgentMetadata:
     defaults: Mapping[str, str] = field(default_factory=dict)
     flags: frozenset[str] = frozenset()  # the names of the agent's boolean options
     has_status: bool = True
+    has_on: bool = True
 
     def without_unset_flags(self, options: Mapping[str, str]) -> dict[str, str]:
         """Drop the boolean options that are false, unless they override a default of true.
@@ -54,6 +56,21 @@ class AgentMetadata:
                 "still running; remove that setting"
             )
         return None
+
+    def why_ambiguous(self, agent: AgentSettings, node: str) -> str | None:
+        """Return why the agent could switch another node off in place of `node`, or None."""
+        twins = agent.nodes_with_same_options(node)
+        # Without a plug, most agents take the node's name for it. One that drives a BMC has none.
+        drives_bmc = "port_as_ip" in self.defaults
+        takes_name = not (drives_bmc or self.defaults.keys().isdisjoint(_NAMING_OPTIONS))
+        if drives_bmc and "ip" in agent.target_of(node):
+            twins = agent.nodes_with_same_target(node)
+        if not twins or (takes_name and not agent.has_plug_option(node)):
+            return None
+        return (
+            f"the fence options of {node} and {twins[0]} select the same machine; give each its "
+            "own ip or plug in [fence.agent.nodes], and run mdcadm --reload"
+        )
 
     def deadline_ms(self, agent: AgentSettings, node: str) -> int:
         """Return the time limit for one agent run. The default exceeds the agent's own timeouts."""
@@ -98,4 +115,5 @@ async def read_metadata(command: Path) -> AgentMetadata | None:
         ),
         has_status=root.find(".//action") is None
         or root.find(".//action[@name='status']") is not None,
+        has_on=root.find(".//action") is None or root.find(".//action[@name='on']") is not None,
     )

@@ -9,7 +9,7 @@ A fence is confirmed only when the right host is off and its last writes have la
 * Only a host with its own section in the settings is powered off. With missing or borrowed options,
   the agent could power off another host and confirm the fence of a host that still runs.
 * `action=off` must succeed and, with `verify`, `action=status` must then report "off".
-* With `power_on_first`, `action=on` must succeed before that (`agent/suspended_guests.py`).
+* For a virtual machine, `action=on` must succeed before that (`agent/suspended_guests.py`).
 * `AgentFence` then waits `settle_ms` for writes in flight. If a message from the incarnation may
   have arrived after the power-off, the agent was wrong, and its result is discarded.
 * `AgentFence` waits out the agent's `delay` option itself, so that a returning node is spared. A
@@ -31,6 +31,7 @@ from mdcluster.config.fencing import AgentSettings
 from mdcluster.config.flat_settings import secret_options, without_secrets
 from mdcluster.core.backoff import doubled
 from mdcluster.core.effects import NEVER, Fence
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.fence.agent.logins import Logins, logins_of
 from mdcluster.fence.agent.metadata import (
@@ -40,6 +41,7 @@ from mdcluster.fence.agent.metadata import (
     seconds_as_ms,
 )
 from mdcluster.fence.agent.monitor import STATUS_OFF, STATUS_ON, TURN_MS, AgentMonitor
+from mdcluster.fence.agent.suspended_guests import powers_on_first
 from mdcluster.fence.program import RunResult, run_bounded
 from mdcluster.fence.provider import Confirmed, FenceObserver, NotConfirmed, reason_to_postpone
 from mdcluster.scheduling.clock import boottime_ms
@@ -48,8 +50,8 @@ from mdcluster.scheduling.tasks import start_job
 BACKOFF_MIN_MS = 2_000
 BACKOFF_MAX_MS = 60_000
 REMEMBERED_INCARNATIONS_MAX = 256
-AGENT_TIMEOUTS_PER_FENCE = 3
-"""A fence attempt gets three agent timeouts: for the power-off, status polling and a last poll."""
+AGENT_TIMEOUTS_PER_FENCE = 4
+"""A fence attempt gets four agent timeouts: for on, off, status polling and a last poll."""
 KILL_TIMEOUT_S = 5.0
 """The extra time that a fence attempt gets for killing a hung agent and its child processes."""
 SILENCE_AFTER_POWER_OFF_MS = 2_000
@@ -106,10 +108,7 @@ class AgentFence:
     @property
     def deadline_s(self) -> float:
         run_s = max(map(self._run_deadline_s, self._agent.nodes), default=0)
-        runs = AGENT_TIMEOUTS_PER_FENCE
-        if self._agent.power_on_first:
-            runs += 1
-        return max(runs * run_s, METADATA_TIMEOUT_S) + KILL_TIMEOUT_S
+        return max(AGENT_TIMEOUTS_PER_FENCE * run_s, METADATA_TIMEOUT_S) + KILL_TIMEOUT_S
 
     def _run_deadline_s(self, name: str) -> float:
         return (self._metadata or AgentMetadata()).deadline_ms(self._agent, name) / 1000
@@ -202,7 +201,7 @@ class AgentFence:
         if wait := self._reason_to_wait(ask) or await self._check_agent_trusted(ask):
             return wait
         self._observer.action_started(ask, f"{self._agent.command.name} is switching it off")
-        if failure := await self._switch_off(ask.name):
+        if failure := await self._switch_off(ask.name, ask.hazards):
             return self._note_failure(ask, failure)
         self._failed_attempts.pop(ask.incarnation, None)
         _evict_oldest(self._power_offs)
@@ -223,11 +222,7 @@ class AgentFence:
     def _why_misconfigured(self, name: str) -> str | None:
         if name not in self._agent.nodes:
             return f"there is no [fence.agent.nodes.{name}] in the settings"
-        if self._agent.has_plug_option(name) and (
-            twins := self._agent.nodes_with_same_options(name)
-        ):
-            return f"{twins[0]} has the same plug; correct the settings, and reload them"
-        return None
+        return self._metadata.why_ambiguous(self._agent, name) if self._metadata else None
 
     def _reason_to_wait(self, ask: Fence) -> NotConfirmed | None:
         if why := self._why_misconfigured(ask.name):
@@ -294,13 +289,13 @@ class AgentFence:
         )
         return NotConfirmed(why)
 
-    async def _switch_off(self, name: str) -> str | None:
+    async def _switch_off(self, name: str, hazards: Hazards) -> str | None:
         """Power the host off. Return why that is not confirmed, or None if it is."""
         command = self._agent.command
-        if self._agent.power_on_first:
+        if powers_on_first(self._agent, self._metadata or AgentMetadata(), hazards):
             on = await self._run_agent_logged(name, "on")
             if on.code != 0:  # The machine may still be suspended, or about to resume.
-                return f"{command.name} could not switch {name} on (power_on_first): {on.summary}"
+                return f"{command.name} could not switch {name} on first: {on.summary}"
         off = await self._run_agent_logged(name, "off")
         if off.code != 0:
             return f"{command.name} could not switch {name} off: {off.summary}"

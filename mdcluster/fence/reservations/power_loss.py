@@ -18,6 +18,16 @@ class KeyPersistence(Enum):
     FORGOTTEN = auto()  # NVMe without bit 0 of RESCAP may accept it, as Linux's own target does.
 
 
+def why_forgetful(path: str) -> str | None:
+    """Return why a preemption on this disk would not last, or None if it would, as far as known."""
+    if key_persistence(path) not in (KeyPersistence.REFUSED, KeyPersistence.FORGOTTEN):
+        return None
+    return (
+        "it cannot keep reservation keys through a power loss, so a fenced host could write again; "
+        "enable persistence (APTPL) at the storage, or set up a fence agent"
+    )
+
+
 def key_persistence(path: str) -> KeyPersistence:
     try:
         first = Lun(path).paths()[0].path

@@ -3,7 +3,8 @@
 A reserved member accepts I/O only from registered hosts, and a preempted host does not register
 again (see `registrations.py`). The fence is confirmed when the node is locked out of all members
 that it may use, and its earlier writes were aborted or have had `write_settle_ms` to land. A
-lockout counts only while the member has stayed reserved. `preemption_stages` sets the order.
+lockout counts only while the member has stayed reserved, and only if the member keeps its keys
+through a power loss. `preemption_stages` sets the order.
 """
 
 import asyncio
@@ -159,6 +160,7 @@ class ReservationFence:
             path = await self._find_path(device)
             await self._require_member(device, path)
             await self._registrations.reserve(path)
+            await self._registrations.require_lasting_keys(path, retest=False)
         except LostMemberError as error:
             # The member may have failed for this very flaw, so only a deferral ends the wait.
             return Preemption(locked_out=False, problem=str(error), unreachable=True)

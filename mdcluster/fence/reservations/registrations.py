@@ -25,6 +25,7 @@ from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.reservations.commands import Lun, ReservationError, key_of
 from mdcluster.fence.reservations.path_queries import PathQueries
+from mdcluster.fence.reservations.power_loss import why_forgetful
 from mdcluster.fence.reservations.status import ReservationStatus
 from mdcluster.host import blockdev, multipathd
 from mdcluster.scheduling.clock import boottime_ms
@@ -85,6 +86,8 @@ class Registrations:
         self.reserve_all_members = reserve_all_members
         self._unlisted_members: dict[str, str] = {}  # the `Lun.instance_id` of each device
         self._retest_at_s: dict[str, float] = {}  # by `Lun.instance_id`
+        # By `Lun.instance_id`: the result of `why_forgetful`, and when it is next tested.
+        self._persistence: dict[str, tuple[str | None, float]] = {}
         self.reserved_since_ms: dict[str, int] = {}
         """For each device path, the time since which its reservation is known to exist."""
 
@@ -341,6 +344,19 @@ class Registrations:
         if not status.reserved and (out := [x for x in users if key_of(x) not in status.keys]):
             raise ReservationError(f"{path} is not reserved; nodes without a key on it: {len(out)}")
         await self.reserve(path)
+
+    async def require_lasting_keys(self, path: str, *, retest: bool) -> None:
+        """Raise `MdclusterError` if the device would forget a preemption at a power loss.
+        Without `retest`, any earlier answer counts, so that a fence waits for no query."""
+        instance_id = self._make_lun(path).instance_id
+        why, due_s = self._persistence.get(instance_id, (None, 0))
+        if not due_s or (retest and time.monotonic() >= due_s):
+            why = await self._run_on_lun(
+                path, lambda lun: why_forgetful(self._queries.answering(lun.paths())[0].path)
+            )
+            self._persistence[instance_id] = why, time.monotonic() + _RETEST_S
+        if why:
+            raise ReservationError(f"{path}: {why}")
 
     def can_abort(self, path: str) -> bool:
         return self._make_lun(path).can_abort

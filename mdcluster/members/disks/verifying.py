@@ -18,6 +18,7 @@ from mdcluster.core.rules.copies import twins
 from mdcluster.errors import MdclusterError
 from mdcluster.host.blockdev import duplicate_device_advice, read_attribute, sysfs_dir
 from mdcluster.members import errors
+from mdcluster.members.command_timeouts import late_write_problem
 from mdcluster.members.discovery.device_scan import DeviceScan, identity_of, lock_exclusive
 from mdcluster.members.disks.access import DiskAccess
 from mdcluster.members.disks.claiming import Claims
@@ -206,17 +207,21 @@ class Verifier:
         return max(seen.version, CommitVersion(*device.newest_version))
 
     async def _in_use_problem(self, seen: DeviceScan, claim: DeviceClaim) -> Refusal | None:
-        """Return an error if a new disk is in use on this host, for example mounted, or None.
+        """Return an error if a new disk is in use on this host or is too slow to fence, or None.
 
-        The check skips former members, which md may still have attached here. It also skips hosts
-        with several daemons, where another daemon may be the writer and have locked the disk.
+        The checks skip former members, which md may still have attached here. Hosts with several
+        daemons skip the test for use, as another daemon may be the writer and have locked the disk.
         """
         known = (
             a.member(claim.device) or a.removed_member(claim.device) for a in self._disks.arrays()
         )
         if claim.nonce and (why := await self._why_not_attach(seen, claim)):
             return why
-        if not claim.nonce or any(known) or not self._disks.is_only_daemon():
+        if not claim.nonce or any(known):
+            return None
+        if problem := late_write_problem(seen.path, self._disks.timing):
+            return round_refusal(problem)
+        if not self._disks.is_only_daemon():
             return None
         for one in self._claims.claimed_disks:
             if one.identity == seen.identity and not one.lock.released:

@@ -135,6 +135,8 @@ class MemberReservations:
                 await self._registrations.refresh(path)
             if users is not None:
                 await self._registrations.keep_reserved(path, users)
+            if self._registrations.is_listed(path):
+                await self._registrations.require_lasting_keys(path, retest=True)
         except MdclusterError as error:
             if self.problems.get(device) != str(error):
                 log.warning("reservations cannot fence: %s", error)

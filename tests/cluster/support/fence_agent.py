@@ -16,6 +16,7 @@ case $action in
         while [ -e "$0.slow" ]; do sleep 0.1; done
         kill -KILL "$pid"
         [ ! -e "$0.late" ] || sleep 2 ;;
+    on) ;;  # A process that has been stopped dies of the power-off anyway.
     status) case $state in ''|Z) exit 2 ;; esac ;;
     *) exit 1 ;;
 esac

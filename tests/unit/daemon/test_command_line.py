@@ -18,8 +18,8 @@ from tests.unit.tools import schemas
 
 
 @pytest.fixture(autouse=True)
-def no_chronyd(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hide this host's own chronyd from the checks."""
+def no_host_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hide this host's own files from the checks."""
     monkeypatch.setattr(host, "ROOT", Path("/nowhere"))
 
 

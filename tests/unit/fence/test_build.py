@@ -1,7 +1,5 @@
 """Building fence providers from the settings, and describing them to the administrator."""
 
-from pathlib import Path
-
 import pytest
 
 from mdcluster.config.errors import ConfigError
@@ -70,28 +68,3 @@ def test_the_providers_are_described_in_order() -> None:
     assert "watchdog: its watchdog has reset it: 56293 ms of silence (66905 ms below" in text
     assert text.index("process:") < text.index("agent:") < text.index("watchdog:")
     assert text.endswith("manual: an administrator runs mdcadm --fence-ack NODE.")
-
-
-@pytest.mark.parametrize(
-    ("reboot", "sleep", "cures"),
-    [
-        ("10min", "masked", ["RebootWatchdogSec=off"]),
-        ("0", "loaded", ["systemctl mask sleep.target"]),
-        ("0", "masked", []),
-        ("", "", []),
-    ],
-)
-def test_systemd_settings_that_defeat_the_watchdog_are_reported(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reboot: str, sleep: str, cures: list[str]
-) -> None:
-    """By default, systemd feeds the watchdog during a reboot and allows the host to suspend."""
-    systemctl = tmp_path / "systemctl"
-    systemctl.write_text(
-        f"#!/bin/sh\ncase $* in *sleep.target) echo {sleep} ;; *) echo {reboot} ;; esac\n"
-    )
-    systemctl.chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    there = AGENT.replace("/dev/watchdog", "/dev/null").replace("/usr/sbin/fence_x", "/bin/sh")
-    found = [*host_fencing_problems(parse_settings(there))]
-    assert len(found) == len(cures)
-    assert all(cure in one for cure, one in zip(cures, found, strict=True))

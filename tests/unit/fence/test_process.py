@@ -19,6 +19,7 @@ from mdcluster.fence.process import (
     ProcessLock,
     confirm_by_lock,
     is_only_daemon,
+    why_lock_unseen,
 )
 from mdcluster.fence.provider import Confirmed, NotConfirmed
 from tests.unit.limits import LIMIT_S
@@ -165,3 +166,10 @@ def test_the_lock_lasts_as_long_as_the_address_space(tmp_path):
     assert isinstance(confirm_by_lock(tmp_path, incarnation("one")), NotConfirmed)
     lock.release()
     assert isinstance(confirm_by_lock(tmp_path, incarnation("one")), Confirmed)
+
+
+def test_only_a_visible_lock_of_that_incarnation_can_fence(tmp_path: Path) -> None:
+    ProcessLock.acquire(tmp_path, incarnation("one")).release()
+    assert why_lock_unseen(tmp_path, incarnation("one")) is None
+    assert why_lock_unseen(tmp_path, incarnation("moved to another host"))
+    assert why_lock_unseen(tmp_path / "other", incarnation("one"))

@@ -10,7 +10,7 @@ from tests.unit.requests import kit
 
 def drill(limit_ms):
     view = kit.view(kit.mirror())
-    return FenceDrill(LinkedCalls("", {}), lambda: view, lambda: limit_ms, pytest.fail)
+    return FenceDrill(LinkedCalls("", {}), lambda: view, lambda _: limit_ms, pytest.fail)
 
 
 async def test_a_drill_needs_a_fencing_method():

@@ -464,6 +464,20 @@ async def test_a_disk_that_another_host_uses_is_not_taken(
     assert "busy" in missing[0][1]
 
 
+async def test_only_a_new_disk_is_refused_for_its_command_timeout(
+    host: Host, pair: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await host.create(kit.create_request(*pair))
+    monkeypatch.setattr("mdcluster.host.blockdev.command_timeout_ms", lambda _: 180_000)
+    start = [DeviceClaim(kit.device(n), "", b"") for n in range(2)]
+    assert (await host.members.verifier.prepare(start)).missing == ()
+    new = kit.new_member(image(tmp_path, "new"), 2, -1)
+    nonces = await host.members.claims.write_nonces(9, ARRAY, [new], True)
+    claims = [DeviceClaim(device, "", value) for device, value in nonces]
+    ((_, why),) = (await host.members.verifier.prepare(claims)).missing
+    assert "set [timing] device_timeout_ms = 180000" in why
+
+
 async def test_a_former_writers_claim_does_not_block_a_new_one(
     host: Host, pair: tuple[str, str], tmp_path: Path
 ) -> None:

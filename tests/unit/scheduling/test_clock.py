@@ -6,12 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.config.settings import parse_settings
-from mdcluster.daemon.checks import host
 from mdcluster.scheduling import clock as clock_module
 
 MS = 1_000_000
-WATCHDOG = "[timing]\nwatchdog_ms = 10000\n[fence]\nwatchdog = '/dev/null'\n"
 
 
 @pytest.mark.parametrize("percent", [80, 100, 120])
@@ -35,23 +32,3 @@ def test_the_clock_tells_a_true_time_from_within_the_call(monkeypatch, percent):
         now_ms = clock.now_ms()
         assert max(last_ms, before_ms - 1) <= now_ms <= (kernel.awake + kernel.asleep) // MS
         last_ms = now_ms
-
-
-@pytest.mark.parametrize(
-    ("fence", "module", "rate", "count"),
-    [
-        (WATCHDOG, "softdog", "#maxslewrate 500", 1),
-        (WATCHDOG, "softdog", "maxslewrate 500", 0),
-        (WATCHDOG, "iTCO_wdt", "", 0),
-        ("", "softdog", "", 0),
-    ],
-)
-def test_chrony_matters_only_to_softdog(tmp_path, monkeypatch, fence, module, rate, count):
-    monkeypatch.setattr(host, "ROOT", tmp_path)
-    files = {"etc/chrony.conf": rate, "proc/7/comm": "chronyd", f"sys/module/{module}/refcnt": ""}
-    for name, text in files.items():
-        (tmp_path / name).parent.mkdir(parents=True)
-        (tmp_path / name).write_text(text)
-    driver = f"[driver]\nkind = 'kernel'\nmembers = ['{tmp_path}/*.img']\n"
-    settings = parse_settings(f"[paths]\nstate_dir = '{tmp_path}'\n{driver}{fence}")
-    assert [one.topic for one in host.findings(settings, None)].count("clocks") == count

@@ -11,6 +11,7 @@ import pytest
 from mdcluster.config.settings import parse_settings
 from mdcluster.control.json_records import to_json
 from mdcluster.control.provision import CommandResult, ConfigFile, HostSurvey
+from mdcluster.core.model.hazards import Hazard
 from mdcluster.daemon import host_changes
 from mdcluster.daemon.checks import advice as advice_module
 from mdcluster.daemon.checks import host as host_checks
@@ -226,16 +227,14 @@ def test_short_timings_lower_the_command_timeout_of_a_disk_with_an_id(host, wwid
 
 @pytest.mark.parametrize("wwid", ["naa.6001", ""])
 @pytest.mark.parametrize("verb", ["--setup", "--add-node"])
-def test_short_timings_are_refused_without_their_cure(host, monkeypatch, capsys, verb, wwid):
+def test_a_cure_that_safety_needs_is_applied_without_fix(host, monkeypatch, verb, wwid):
     attribute = "sys/disk/queue/io_timeout"
     host.put({"mdcluster.toml": host.toml + SHORT_TIMINGS, attribute: "30000", f"{LUN}/wwid": wwid})
     for module, name in ((create, "plan"), (node_changes, "plan_add")):
         monkeypatch.setattr(
             module, name, lambda x, *_, **__: node_changes.plan_fix(x, local_only=True)
         )
-    assert mdcadm.main([verb, "a", "--yes"]) == 1
-    assert "short timings are unsafe" in capsys.readouterr().err and not host.commands
-    assert mdcadm.main([verb, "a", "--yes", "--fix"]) == 0
+    assert mdcadm.main([verb, "a", "--yes"]) == 0
     assert host.values(attribute) == [str(host.local.settings.timing.device_timeout_ms)]
 
 
@@ -264,43 +263,19 @@ def test_usage_errors(host, words):
     assert mdcadm.main(words.split()) == 2 and not host.commands
 
 
-@pytest.mark.parametrize(
-    ("a", "b", "is_named"),
-    [
-        ("ip='x', password_script='/a'", "ipaddr='x', password_script='/b'", True),
-        ("plug=3", "port='3'", True),
-        ("plug=3", "plug=3", False),  # This is an error instead.
-        ("ip='x', ipport=1", "ip='x', ipport=2", False),
-        ("password='a'", "password='b'", False),
-    ],
-)
-def test_two_nodes_with_one_fence_target(host, a, b, is_named):
-    agent = f"[fence.agent]\ncommand='/bin/true'\nnodes = {{a={{{a}}}, b={{{b}}}}}"
-    assert ("a and b select the same" in host.advice(agent)) == is_named
-
-
-def test_a_watchdog_in_a_virtual_machine(host):
+def test_a_watchdog_in_a_virtual_machine(host, monkeypatch):
     watchdog = f"[fence]\nwatchdog='{host.root}/w'\n[timing]\nwatchdog_ms=10000"
-    assert "virtual machine" in host.advice(watchdog) and not host.advice()
-    host.results["--vm"] = CommandResult(1, "none", "")
     assert not host.advice(watchdog)
+    monkeypatch.setattr(advice_module, "is_virtual_machine", lambda: True)
+    assert "virtual machine" in host.advice(watchdog) and not host.advice()
 
 
-@pytest.mark.parametrize(
-    ("agent", "more", "is_advised"),
-    [
-        ("fence_virsh", "", True),
-        ("fence_vmware_rest", "reservations=['/none']\norder=['agent', 'reservation']", True),
-        ("fence_vmware_rest", "reservations=['/none']", False),
-        ("fence_virsh", "agent.power_on_first=true", False),
-        ("fence_ipmilan", "", False),
-    ],
-)
-def test_an_agent_that_takes_a_suspended_guest_for_off(host, agent, more, is_advised):
-    text = f"[fence]\nagent.command='/usr/sbin/{agent}'\n{more}"
-    for_setup = advice_module.manual_advice(parse_settings(host.toml + text), ())
-    assert ("suspended" in host.advice(text)) == is_advised
-    assert any("suspended" in one.text for one in for_setup) == is_advised
+def test_systemd_is_kept_from_defeating_the_watchdog(host, monkeypatch):
+    watchdog = f"[fence]\nwatchdog='{host.root}/w'\n[timing]\nwatchdog_ms=10000"
+    host.put({"mdcluster.toml": host.toml + watchdog})
+    monkeypatch.setattr(remedies, "with_systemd_hazards", lambda _: (Hazard.SLEEPS,))
+    assert fix("--yes") == 0 and "sleep.target" in host.commands
+    assert "RebootWatchdogSec=off" in host.written()["mdcluster.conf"]
 
 
 def test_keys_that_a_power_loss_erases(host, monkeypatch):

@@ -111,9 +111,30 @@ def test_shared_disks():
 def test_fencing_is_chosen_once(text, reservable, expected):
     disks = [SharedDisk(f"/dev/d{n}", 1, can) for n, can in enumerate(reservable)]
     disks.append(SharedDisk("/dev/used", 1, True, "holds xfs"))
-    added = choices.pick_fencing(parse_settings(text), disks)
+    added = choices.pick_fencing(parse_settings(text), disks, ())
     assert list(added.get("fence", ())) == expected and "used" not in str(added)
-    assert not choices.pick_fencing(parse_settings(files.with_settings(text, added)), disks)
+    assert not choices.pick_fencing(parse_settings(files.with_settings(text, added)), disks, ())
+
+
+def test_a_virtual_host_gets_no_watchdog():
+    def pick(text, *reservable):
+        disks = [SharedDisk(f"/dev/d{n}", 1, can) for n, can in enumerate(reservable)]
+        return [*choices.pick_fencing(parse_settings(KERNEL + text), disks, ["b"]).get("fence", ())]
+
+    with pytest.raises(SetupError, match=r"cannot fence b, .* reservations, .*--fence-agent"):
+        pick("", True, False)
+    assert pick("", True, True) == ["reservations", "reserve_all_members"]
+    assert pick(AGENT) == pick(AGENT + SITES) == pick("[fence]\norder = ['reboot']") == []
+    given = parse_settings(KERNEL + "[timing]\nwatchdog_ms = 10000\n[fence]\nwatchdog = '/w'")
+    choices.check_virtual_hosts(given, [])
+    with pytest.raises(SetupError, match="cannot fence b"):
+        choices.check_virtual_hosts(given, ["b"])
+
+
+def test_a_host_without_the_shared_disks_only_votes():
+    shared, own = DiskInfo("/dev/lun", "1", 1), DiskInfo("/dev/root", "2", 1)
+    assert choices.hosts_that_only_vote({"a": [shared], "b": [shared], "c": [own]}) == {"c"}
+    assert not choices.hosts_that_only_vote({"a": [], "c": [own]})
 
 
 def test_two_nodes_cannot_share_a_plug():

@@ -15,6 +15,7 @@ from tests.vm.cluster import database, nvme
 from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.lab import Lab, LabError
 from tests.vm.lab.accelerator import uses_uml
+from tests.vm.lab.boot import CHECKOUT
 from tests.vm.lab.kernels import NEWEST
 
 MOVE, HOST, SITE = "planned move", "the owner loses power", "the owner's site loses power"
@@ -24,6 +25,15 @@ UNIT = """[Service]
 Type=oneshot
 RemainAfterExit=yes
 ExecStart=sh -ec 'echo $$$$ >/srv/data/file; sync /srv/data/file; echo 1<>/run/written'
+"""
+LAB_DAEMON = f"""
+cat >/etc/systemd/system/mdclusterd.service.d/nvme.conf <<END
+[Service]
+WorkingDirectory={CHECKOUT}
+ExecStart=
+ExecStart=$(command -v python) -m tests.vm.cluster.daemon
+END
+systemctl daemon-reload; systemctl restart mdclusterd
 """
 NVME_CONNECT = nvme.CONNECT.replace("=4420,", "=4420,keep_alive_tmo=3,fast_io_fail_tmo=2,")
 
@@ -48,6 +58,12 @@ class NvmeHosts(ScsiHosts):
     prepare_script = "mkdir -p /dev/mapper; export LAB_GUEST=$(hostname)\n" + "".join(
         f"sh -ec '{NVME_CONNECT}' {box} d{n}\n" for n, box in enumerate(database.BOX_OF.values(), 1)
     )
+
+    def create_failover(self):
+        """Linux's NVMe target forgets its keys, so only the lab's daemon counts on them."""
+        self.each(LAB_DAEMON)
+        self.until_all_vote()
+        super().create_failover()
 
     def export(self):
         script = nvme.EXPORT.replace("none /sys/kernel/config", "none /sys/kernel/config || :")

@@ -29,6 +29,7 @@ SOFTDOG = """
 mkdir -p /etc/systemd/system.conf.d
 echo softdog >/etc/modules-load.d/softdog.conf; modprobe softdog
 printf '[Manager]\\nRebootWatchdogSec=off\\n' >/etc/systemd/system.conf.d/watchdog.conf
+systemctl mask sleep.target  # This also makes systemd read the file.
 """
 WRITE_FILES = """
 set -e; cd $0

@@ -70,6 +70,18 @@ done
 mkdir -p "/new/lib/modules/$(uname -r)"
 mount -o bind "/host$lab_modules" "/new/lib/modules/$(uname -r)"
 
+# A guest stands for a physical host: the lab cuts its power, and never resumes a saved one.
+detector=/new/usr/bin/systemd-detect-virt
+if [ -e $detector ] && [ ! -e $detector.real ]; then
+    mv $detector $detector.real
+    cat >$detector <<'END'
+#!/bin/sh
+[ "$1" != --vm ] || { echo none; exit 1; }
+exec systemd-detect-virt.real "$@"
+END
+    chmod 755 $detector
+fi
+
 hostname "$lab_name"
 echo "$lab_name" >/new/etc/hostname
 printf '%s\n' "$lab_hosts" >/new/etc/hosts

@@ -177,6 +177,7 @@ if __name__ == "__main__":
     from mdcluster.daemon import main
     from mdcluster.daemon.monitors import cpu_demand
     from mdcluster.md.io import aio
+    from mdcluster.members.disks import verifying
 
     if sys.argv[1] == "--plant":
         runpy.run_path(f"{Path(__file__).parent}/planted/{sys.argv[2]}.py")
@@ -184,6 +185,7 @@ if __name__ == "__main__":
     aio.ContextPool.acquire = lambda _: None  # AIO would bypass the patched calls.
     install(marks := Path(sys.argv[sys.argv.index("--config") + 1]).parent)
     cpu_demand.SMALL_HOST_CPUS = 0  # Checks would pause for the other clusters' use of the CPU.
+    verifying.late_write_problem = lambda *_: None  # The lab's SCSI disks are quick.
     install_late_calls(marks)
     install_failing_saves(marks)
     install_thin_luns(marks)

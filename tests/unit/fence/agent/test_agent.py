@@ -14,6 +14,7 @@ from tenacity import stop_after_delay
 
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.core.events import Fenced, FencePending
+from mdcluster.core.model.hazards import Hazard
 from mdcluster.core.timing import Timing
 from mdcluster.fence import program
 from mdcluster.fence.agent.metadata import AgentMetadata
@@ -94,6 +95,45 @@ async def test_power_on_first_leaves_no_guest_to_resume(script, tmp_path, state)
     assert isinstance(await provider.fence(fence_request()), Confirmed)
     assert (tmp_path / "state").read_text() == "off\n"
     assert actions_run(tmp_path) == ["on", "off", "status"]
+
+
+@pytest.mark.parametrize(
+    ("hazards", "metadata", "first"),
+    [
+        ((Hazard.VIRTUAL,), AgentMetadata(), "on"),
+        ((Hazard.SLEEPS,), AgentMetadata(), "off"),
+        ((Hazard.VIRTUAL,), AgentMetadata(fabric=True), "off"),
+        ((Hazard.VIRTUAL,), AgentMetadata(has_on=False), "off"),
+    ],
+)
+async def test_by_default_a_virtual_machine_is_switched_on_first(
+    script, tmp_path, hazards, metadata, first
+) -> None:
+    (tmp_path / "state").write_text("running")
+    provider = build_agent_fence(agent(script(HYPERVISOR_AGENT)), 0, Clock())
+    provider._metadata = metadata
+    assert isinstance(await provider.fence(replace(fence_request(), hazards=hazards)), Confirmed)
+    assert actions_run(tmp_path)[0] == first
+
+
+HYPERVISOR, BMC = {"ip": "", "plug": ""}, {"ip": "", "plug": "", "port_as_ip": ""}
+
+
+@pytest.mark.parametrize(
+    ("parameters", "shared", "b", "c", "is_ambiguous"),
+    [
+        (BMC, {}, {"ip": "x", "password_script": "/b"}, {"ipaddr": "x"}, True),
+        (BMC, {"ip": "x"}, {}, {}, True),
+        (BMC, {}, {"ip": "x", "ipport": "1"}, {"ip": "x", "ipport": "2"}, False),
+        (HYPERVISOR, {}, {"plug": "3"}, {"port": "3", "delay": "5"}, True),
+        (HYPERVISOR, {}, {"ip": "x"}, {"ip": "x"}, False),  # The node's name is the plug.
+        ({}, {}, {"ip": "x"}, {"ip": "x"}, True),
+        ({}, {"ip": "x"}, {"password": "b"}, {"password": "c"}, False),
+    ],
+)
+def test_options_that_select_one_machine(parameters, shared, b, c, is_ambiguous) -> None:
+    settings = replace(agent(Path("fence_x")), options=shared, nodes={"b": b, "c": c})
+    assert bool(AgentMetadata(defaults=parameters).why_ambiguous(settings, "c")) == is_ambiguous
 
 
 async def test_a_guest_that_cannot_be_resumed_is_not_fenced(script, tmp_path) -> None:
@@ -318,5 +358,5 @@ async def test_a_host_whose_daemon_does_not_restart_is_switched_off(script: Scri
 
 async def test_a_plug_that_two_nodes_share_is_never_switched(script, tmp_path):
     copied = replace(agent(script(WORKING_AGENT)), nodes={"b": {"plug": "6"}, "c": {"plug": "6"}})
-    assert "b has the same plug" in await wait_reason(build_agent_fence(copied, 0, Clock()))
+    assert "the same machine" in await wait_reason(build_agent_fence(copied, 0, Clock()))
     assert actions_run(tmp_path) == []

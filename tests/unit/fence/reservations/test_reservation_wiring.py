@@ -12,6 +12,7 @@ import pytest
 from mdcluster.config.settings import parse_settings
 from mdcluster.core.events import Fenced
 from mdcluster.daemon import fencing
+from mdcluster.fence.reservations import registrations
 from mdcluster.fence.reservations.commands import Lun
 from mdcluster.fence.reservations.registrations import Registrations
 from mdcluster.members.errors import MembersError
@@ -21,9 +22,10 @@ from tests.support.fake_san import FakeLun, San
 
 
 @pytest.mark.parametrize(
-    ("event", "keys"), [("", ["a", "a"]), ("reboot", ["ab", "ab"]), ("clone", ["ab", "ab"])]
+    ("event", "keys"),
+    [("", ["a", "a"]), *((x, ["ab", "ab"]) for x in ("reboot", "clone", "forgetful"))],
 )
-async def test_a_reboot_during_an_attempt_or_a_clone_prevents_the_preemption(
+async def test_a_reboot_a_clone_or_a_forgetful_member_prevents_the_preemption(
     tmp_path, monkeypatch, event, keys
 ):
     san, cluster = San(tmp_path), Runner(Path())
@@ -59,6 +61,8 @@ async def test_a_reboot_during_an_attempt_or_a_clone_prevents_the_preemption(
         return FakeLun(san.disks[path], "a", path)
 
     monkeypatch.setattr(fencing, "Registrations", partial(Registrations, make_lun=lun))
+    if event == "forgetful":
+        monkeypatch.setattr(registrations, "why_forgetful", {f"{tmp_path}/d2": "it forgets"}.get)
     settings = parse_settings(
         f"[paths]\nrun_dir = '{tmp_path}/run'\n[driver]\nkind = 'kernel'\n"
         f"[fence]\nreservations = ['{tmp_path}/d?']\norder = ['reservation']\n"

@@ -1,0 +1,64 @@
+"""The states of fencing that stop an upgrade, and those that must not."""
+
+import pytest
+
+from mdcluster.config.clusterips import parse_cluster_file
+from mdcluster.config.settings import parse_settings
+from mdcluster.core.model.hazards import Hazard
+from mdcluster.daemon.checks import fencing
+from mdcluster.host import blockdev
+
+KERNEL = "driver.kind = 'kernel'\n"
+WATCHDOG = "timing.watchdog_ms = 10000\nfence.watchdog = '/dev/null'\n"
+RESERVED = "fence.reservations = ['/dev/lun*']\n"
+AGENT = "fence.agent = {command = '/bin/true', nodes = {a = {plug = 1}, b = {plug = 2}}}\n"
+ONE_PLUG = AGENT.replace("plug = 2", "port = 1")
+NODES = "192.0.2.1 a\n192.0.2.2 b\n"
+SITES = "192.0.2.1 a site=east\n192.0.2.2 b site=west\n"
+
+
+@pytest.fixture
+def dangers(monkeypatch):
+    def of(settings, *hazards, nodes=NODES, members=("/dev/lun",)):
+        monkeypatch.setattr(fencing, "host_hazards", lambda _: hazards)
+        monkeypatch.setattr(fencing, "why_forgetful", {"/dev/lun-forgetful": "it forgets"}.get)
+        given = parse_settings(KERNEL + settings), parse_cluster_file(nodes), "a", members
+        return "\n".join(one.text for one in fencing.fencing_dangers(*given))
+
+    return of
+
+
+@pytest.mark.parametrize(
+    ("hazard", "cure"),
+    [
+        (Hazard.VIRTUAL, "reservations or a fence agent"),
+        (Hazard.SLEEPS, "systemctl mask sleep.target"),
+        (Hazard.FEEDS_IN_REBOOT, "RebootWatchdogSec=off"),
+    ],
+)
+def test_a_watchdog_that_stops_counting_needs_another_method(dangers, hazard, cure):
+    assert cure in dangers(WATCHDOG, hazard)
+    assert not dangers(WATCHDOG + RESERVED, hazard) + dangers(WATCHDOG + AGENT, hazard)
+    assert "site's loss" in dangers(WATCHDOG + AGENT, hazard, nodes=SITES)
+
+
+def test_what_no_takeover_depends_on_stops_no_upgrade(dangers):
+    assert not dangers(WATCHDOG)
+    assert not dangers("", Hazard.VIRTUAL)
+    assert not dangers(AGENT, Hazard.VIRTUAL, nodes=SITES)
+    assert not dangers(WATCHDOG, Hazard.VIRTUAL, members=())
+    assert not dangers(WATCHDOG, Hazard.VIRTUAL, nodes="192.0.2.1 a")
+
+
+def test_forgetful_reservations_and_a_shared_plug(dangers):
+    members = "/dev/lun", "/dev/lun-forgetful"
+    assert "/dev/lun-forgetful: it forgets" in dangers(RESERVED, members=members)
+    assert not dangers(RESERVED + WATCHDOG, members=members)
+    assert "select the same machine" in dangers(ONE_PLUG)
+    assert not dangers(ONE_PLUG + RESERVED)
+
+
+def test_a_command_timeout_that_outlasts_the_fence(dangers, monkeypatch):
+    monkeypatch.setattr(blockdev, "command_timeout_ms", lambda _: 180_000)
+    assert "device_timeout_ms = 180000" in dangers(AGENT)
+    assert not dangers("timing.device_timeout_ms = 180000\n" + AGENT)
