@@ -265,7 +265,7 @@ _SETUP_OPTIONS: Final = (
         default_mode=CliMode.MISC),
     _own_modifier("short-timings", "with --setup: fence sooner, but tolerate shorter pauses",
         default_mode=CliMode.MISC),
-    _own_modifier("yes", "carry out the plan without asking; its cures also need --fix",
+    _own_modifier("yes", "carry out the plan without asking; optional cures need --fix",
         default_mode=CliMode.MISC),
 )
 

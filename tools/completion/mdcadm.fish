@@ -103,7 +103,7 @@ complete -c mdcadm -l witness -d 'with --setup - a blank quorum disk, or etcds U
 complete -c mdcadm -l sites -d 'with --setup - the disks at each site, as SITE=GLOB,...' -r
 complete -c mdcadm -l fence-agent -d 'with --setup - a fence agent, as NAME,KEY=VALUE...' -r
 complete -c mdcadm -l short-timings -d 'with --setup - fence sooner, but tolerate shorter pauses'
-complete -c mdcadm -l yes -d 'carry out the plan without asking; its cures also need --fix'
+complete -c mdcadm -l yes -d 'carry out the plan without asking; optional cures need --fix'
 complete -c mdcadm -l fail -d 'mark the listed devices faulty'
 complete -c mdcadm -l remove -d 'remove faulty or spare devices from an array'
 complete -c mdcadm -l add -d 'add devices to an array, as members or spares'
