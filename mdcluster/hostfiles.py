@@ -11,8 +11,10 @@ import sys
 import sysconfig
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 from mdcluster.host.files import Sync, replace_file
+from mdcluster.host.programs import run_program
 
 SHARE_DIR = Path(__file__).parent / "share"
 COMMANDS = ("mdclusterd", "mdcadm", "mdcinspect")
@@ -33,6 +35,8 @@ INSTALL_PATHS = {
     "examples/*": "usr/local/share/mdcluster/examples/{}",
     "monitoring/*": "usr/local/share/mdcluster/monitoring/{}",
 }
+HOOK: Final = "etc/libvirt/hooks/qemu.d/mdcluster"
+_INSTALLED_HOOK: Final = b"Each installation of mdcluster replaces"
 
 
 def files_to_install(root: Path) -> Iterator[tuple[Path, Path]]:
@@ -61,6 +65,27 @@ def install(root: Path, python: str | None) -> Iterator[Path]:
         staged = _staging_path(target)
         staged.symlink_to(source)
         yield staged.replace(target)
+    yield _install_hook(root)
+
+
+def _install_hook(root: Path) -> Path:
+    """Install libvirt's hook, as `debian/postinst` does, and keep a copy that was made by hand.
+
+    libvirt runs every program in the hook's directory, so the other files lie above it.
+    """
+    target = root / HOOK
+    staged, kept = (target.parents[1] / f"mdcluster.{kind}" for kind in ("new", "old"))
+    target.parent.mkdir(parents=True, exist_ok=True)
+    is_new = not os.access(target, os.X_OK)
+    if target.exists() and _INSTALLED_HOOK not in (old := target.read_bytes()):
+        replace_file(kept, old, Sync.NOTHING)
+    hook = (SHARE_DIR / "examples/libvirt-qemu-hook").read_bytes()
+    replace_file(staged, hook, Sync.NOTHING, mode=0o755)
+    staged.replace(target)
+    if is_new and root == Path("/"):  # libvirt looks for hooks only at its start and at a reload.
+        for unit in ("libvirtd.service", "virtqemud.service"):
+            run_program(["systemctl", "try-reload-or-restart", unit], timeout_s=30)
+    return target
 
 
 def _staging_path(target: Path) -> Path:
@@ -72,7 +97,8 @@ def _staging_path(target: Path) -> Path:
 
 
 def uninstall(root: Path) -> Iterator[Path]:
-    for _, target in (*files_to_install(root), *symlinks_to_install(root)):
+    pairs = *files_to_install(root), *symlinks_to_install(root)
+    for target in (*(target for _, target in pairs), root / HOOK):
         if os.path.lexists(target):
             target.unlink()
             yield target

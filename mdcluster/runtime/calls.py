@@ -171,5 +171,7 @@ GUESTS_DRAFT: Final = RemoteCall("guests_draft", _WORD, record(Draft))
 """The draft with this token. The next two calls name a draft in the same way."""
 GUESTS_PACK: Final = RemoteCall("guests_pack", _WORD, TEXT)
 GUESTS_CHECK: Final = RemoteCall("guests_check", _WORD, TEXTS)
+GUESTS_SAFEGUARDS: Final = RemoteCall("guests_safeguards", _NONE, TEXTS)
+"""What the node lacks of libvirt's hook and the guests' udev rule. 0.9 does not have this call."""
 GUESTS_ARRIVAL_CHECK: Final = RemoteCall("guests_arrival_check", _WORD, FINDING)
 """Why the guests of the failover with this key could not migrate to the node."""

@@ -12,6 +12,7 @@ from mdcluster.host.processes import stat_fields
 from mdcluster.metrics.snapshot import metric_families
 from tests.cluster.support.commands import create, mdcadm, refusal
 from tests.cluster.support.guests import DISKS, Hypervisors, stored
+from tests.support import mock_libvirt
 from tests.support.mock_libvirt import disk_xml, guest_uuid, guest_xml
 
 pytestmark = pytest.mark.cluster
@@ -143,12 +144,17 @@ def test_guests_are_added_and_dropped_while_the_others_run(cluster):
     assert "QEMU has exited" in refusal(cluster, "c", "--failover", "r", "--guest=web,db")
     cluster.until_write_on("a", "web", "mail")
     assert a.pid("web") == kept
+    for safeguard in ("etc/libvirt/hooks", "usr/lib/udev"):  # No takeover depends on them.
+        shutil.rmtree(cluster.libvirt["b"].root / safeguard)
     cluster["a"].kill()
     cluster.until_write_on("b", "web", "mail")
 
 
 def test_the_command_and_the_forecast_name_what_would_break_a_takeover(cluster):
     a, b, c = cluster.libvirt.values()
+    mask = c.write(f"etc/udev/rules.d/{mock_libvirt.RULE.name}")
+    assert "c: udev's 63" in refusal(cluster, "c", "--failover", "r", "--guest=web", "--force")
+    mask.unlink()
     assert "not defined on this host" in refusal(cluster, "c", "--failover", "r", "--guest=nope")
     assert "invalid guest" in refusal(cluster, "c", "--failover", "r", "--guest=../x")
     autostart = a.write("etc/libvirt/qemu/autostart/web.xml")

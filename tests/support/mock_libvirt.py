@@ -17,6 +17,7 @@ from tests.support import mock_virsh
 from tests.timings import TIMEOUT_S
 
 HOOK = Path(mdcluster.__file__).parent / "share/examples/libvirt-qemu-hook"
+RULE = Path(mdcluster.__file__).parent / "share/udev/63-mdcluster-guests.rules"
 MACHINE = "pc-q35-7.2"
 
 
@@ -107,8 +108,10 @@ class MockLibvirt:
         self.write("proc/meminfo", f"MemTotal:       {mib * 1024} kB\n")
 
     def install_hook(self):
+        """Also install the udev rule."""
         (self.root / "etc/libvirt/hooks/qemu.d").mkdir(parents=True)
         shutil.copy(HOOK, self.root / "etc/libvirt/hooks/qemu.d/mdcluster")
+        self.write(f"usr/lib/udev/rules.d/{RULE.name}", RULE.read_text())
 
     def hook(self, guest, operation):
         env = {"MDCLUSTER_HOOK_RUN_DIR": str(self._run_dir), "PATH": ""}

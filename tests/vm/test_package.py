@@ -32,6 +32,7 @@ SAVE_ROOT = """
     dpkg -L mdcluster | while read -r path; do [ ! -f "$path" ] || echo "$path"; done
     find /usr/lib/python3/dist-packages/mdcluster -name '*.pyc'
     find /etc/systemd/system /var/lib/systemd /etc/rc?.d -name '*mdcluster*'
+    ls /etc/libvirt/hooks/qemu.d/mdcluster
     ls /etc/clusterips /etc/fstab /var/lib/dpkg/status /var/lib/dpkg/info/mdcluster.*
 } | tar -cPf /persist/root.tar -T -
 """
@@ -81,6 +82,7 @@ def install(host):
     listed = host.guest.run("dpkg -L mdcluster").out.split()
     names = {Path(path).name.removesuffix(".gz") for path in listed}
     assert {target.name for _, target in hostfiles.files_to_install(Path("/"))} <= names
+    host(f"test -x /{hostfiles.HOOK}")
     host("systemctl is-active mdclusterd", code=3)
     host(f"echo {host.guest.address} node1 $(mdclusterd --keygen) >/etc/clusterips")
     host("sed -i 's/^#listen/listen/; s/^#members/members/; s/mpath/d/' /etc/mdcluster.toml")
@@ -131,6 +133,7 @@ def purge(host):
     before = host(state)
     host("dpkg --purge mdcluster")
     assert host(state) == before and "journal" in before
+    host(f"test ! -e /{hostfiles.HOOK}")
     host("test ! -e /usr/bin/mdcadm -a ! -e /usr/lib/python3/dist-packages/mdcluster")
     assert "active" not in host(f"systemctl is-active {UNITS} || true").split()
     assert host("find /etc/systemd /etc/rc?.d -name '*mdcluster*'") == ""

@@ -7,6 +7,7 @@ from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.host_files import RULES
 from tests.vm.cluster.recipes import shell
 from tests.vm.lab import Disk, Lab
+from tests.vm.lab.packages import add_packages
 
 LAB = {"nodes": 1, "disks": (Disk("d1", 64), Disk("d2", 64)), "udev": True}
 TRIGGER = "udevadm trigger --action=add --subsystem-match=block; udevadm settle --timeout=60"
@@ -155,3 +156,62 @@ def test_the_link_stays_after_a_restart_that_udev_learns_of_late(lab):
 
     assert "vanished" not in node.run(["sh", "-ec", RESTART_AHEAD_OF_UDEV], timeout_s=TIMEOUT_S).out
     assert cluster.stop("node1") == 0
+
+
+GUESTS_RULE = RULES.with_name("63-mdcluster-guests.rules")
+MAKE_GUESTS_DISK = """
+vgcreate vg /dev/md/data; lvcreate -n lv -L 8M vg; udevadm settle
+mdadm --create /dev/md/inner --run --force --level=1 --raid-devices=1 /dev/vg/lv
+udevadm settle; mdadm --stop /dev/md/inner
+"""
+DANGERS = """python -c '
+from types import SimpleNamespace
+from mdcluster.daemon.checks.volume_groups import autoactivation_dangers
+print(autoactivation_dangers([SimpleNamespace(name="data")]))'"""
+UNDER_THE_LOCK = """
+import asyncio, pathlib, subprocess, time
+from mdcluster.failover.host.commands import Commands
+from mdcluster.failover.host.lvm_locks import VolumeGroupLocks
+from mdcluster.failover.host.stack import Devices
+from mdcluster.failover.parts.layers import VolumeGroup
+
+root, locks = pathlib.Path("/"), VolumeGroupLocks()
+commands = Commands(root / "tmp", "test")
+assert asyncio.run(locks.take(commands.run, root, "vg"))
+subprocess.run(["lvs", "vg"], check=True)
+asyncio.run(VolumeGroup(commands, Devices(root, ["md_data"]), "vg", is_locked=True).activate())
+change = subprocess.Popen(["lvextend", "-L+4M", "vg/lv"])
+while f"-> FLOCK  ADVISORY  WRITE {change.pid} " not in open("/proc/locks").read():
+    assert change.poll() is None
+    time.sleep(0.05)
+# A failover's stop ends the processes that have its arrays open.
+assert pathlib.Path("/dev/md_data") in [x.resolve() for x in root.glob(f"proc/{change.pid}/fd/*")]
+locks.keep_only(())
+assert change.wait() == 0
+"""
+
+
+def test_lvm_and_mdadm_leave_a_guests_disk_alone(lab):
+    lab.reset()
+    node, cluster = lab["node1"], VmCluster(lab, "")
+    add_packages(node, "lvm2")
+    cluster.start_all()
+    cluster.create("data", "d1", "d2", options="--assume-clean")
+    shell(node, MAKE_GUESTS_DISK)
+    assert "volume group vg on data" in shell(node, DANGERS)
+
+    def types():
+        change = "udevadm trigger --action=change /dev/md_data /dev/vg/lv; udevadm settle"
+        query = "udevadm info -q property --property=ID_FS_TYPE --value /dev/md_data /dev/vg/lv"
+        return shell(node, f"{change}; {query}").split()
+
+    assert types() == ["LVM2_member", "linux_raid_member"]
+    shell(node, "grep -w active /proc/mdstat | grep ^md1; mdadm --stop /dev/md1??")
+    shell(node, f"cp {GUESTS_RULE} /etc/udev/rules.d; udevadm control --reload")
+    assert types() == ["mdcluster_guest"] * 2
+    shell(node, "grep ^md1 /proc/mdstat", 1)
+    assert shell(node, DANGERS).strip() == "[]"
+
+    shell(node, "vgchange -an vg")
+    node.run(["python", "-c", UNDER_THE_LOCK], timeout_s=TIMEOUT_S)
+    shell(node, "test -e /dev/vg/lv; vgchange -an vg")

@@ -27,6 +27,7 @@ from mdcluster.failover.guests import obstacles
 from mdcluster.failover.guests.permits import Permits
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.host import Host
+from mdcluster.failover.host.lvm_locks import shared_groups
 from mdcluster.failover.model.guests import is_guest_name
 from mdcluster.failover.model.questions import (
     ADDRESS_CLAIMS,
@@ -151,6 +152,8 @@ class Agent:
         self._list_guests()
         self._steer_runs()
         self._locks.hold_only({run.progress.job.lock for run in self._live_runs} - {""})
+        live = {run.progress.job[:2] for run in self._live_runs}
+        self._host.lvm_locks.keep_only(shared_groups(job for job in plan.jobs if job[:2] in live))
         self._links.poll(self._specs(), plan.setup)
         for run in self._runs.values():
             run.report_fault(self._links.fault(run.progress.job.spec))

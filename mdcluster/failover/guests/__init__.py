@@ -14,7 +14,7 @@ candidate that is not the owner.
   `copies.py` compares and fetches them, `packing.py` converts between them and libvirt's files,
   `store.py` keeps them on disk, and `bundles.py` defines their format.
 * The daemon also checks that the guests could start on this host
-  (`handlers/failover/guest_checks.py`, with `checks.py` and `memory.py`).
+  (`handlers/failover/guest_checks.py`, with `checks.py`, `memory.py` and `safeguards.py`).
 * `virsh.py`, `libvirt_files.py`, `domain.py` and `processes.py` give access to libvirt and QEMU.
 
 `core/rules/failover/migration.py` steers a migration, and `core/rules/failover/guests.py` keeps the

@@ -9,6 +9,7 @@ from typing import Final
 from mdcluster.core.model.failover import LayerKind
 from mdcluster.failover.guests.domain import Domain, GuestDisk, GuestError, SourceKind, parse_domain
 from mdcluster.failover.guests.libvirt_files import VARIABLES_DIRECTORY, LibvirtFiles
+from mdcluster.failover.guests.safeguards import has_obstructive_hook
 from mdcluster.failover.guests.virsh import Virsh, VirshError
 from mdcluster.failover.model.records import MAPPER, Blocker, Hazard, Problem, Spec
 
@@ -100,7 +101,8 @@ def file_problems(files: LibvirtFiles, domain: Domain, spec: Spec) -> Iterator[P
             yield Blocker(f"another guest is also called {name}; rename it with virsh domrename")
     if old := files.other_name(domain):
         yield Blocker(f"{name} is still defined here as {old}; run virsh domrename {old} {name}")
-    if files.has_old_hook() and any(one.source.startswith("/dev/md") for one in domain.disks):
+    is_on_md = any(one.source.startswith("/dev/md") for one in domain.disks)
+    if is_on_md and has_obstructive_hook(files.root):
         yield Blocker(f"libvirt's hook is too old to let a failover start {name}; install it again")
     yield from _hazards(files, domain)
 

@@ -7,7 +7,8 @@ of this is true:
 * Any migration that the agent has begun has ended, and the guest is either here or forgotten.
 * Unless the duty is `RECEIVE`, no guest is admitted, and each copy that was never resumed has been
   killed.
-* Unless the duty is `ALONE`, the hook refuses every start, and no start is under way.
+* Unless the duty is `ALONE`, the hook refuses every start, and no start is under way. This
+  host also holds LVM's locks of the volume groups (`host/lvm_locks.py`).
 """
 
 import logging
@@ -23,6 +24,7 @@ from mdcluster.failover.guests.sending import GuestMigration, MigrationResult, P
 from mdcluster.failover.guests.virsh import State, Virsh, VirshError
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
+from mdcluster.failover.host.lvm_locks import groups_of
 from mdcluster.failover.model.records import Assignment, DutyProgress, GuestProgress, Progress
 
 log = logging.getLogger("mdcluster.daemon")
@@ -105,6 +107,8 @@ class Duties:
         For `SEND`, this returns only when the guests have left, or the sending has failed or been
         called off.
         """
+        if assignment.duty is not Duty.ALONE and not await self._lock_volume_groups():
+            return
         if assignment.duty is Duty.RECEIVE:
             self._save(is_admitting=True)
             for guest in self._guests:
@@ -122,6 +126,11 @@ class Duties:
                 progress = self._keeper.progress
                 error = await obstacles.of_sharing(self._host, self._commands, progress) or ""
         self._save(turn=assignment.turn, error=error, step="")
+
+    async def _lock_volume_groups(self) -> bool:
+        progress, host = self._keeper.progress, self._host
+        groups = () if progress.setup.is_embedded else groups_of(progress.job.spec)
+        return all([await host.lvm_locks.take(self._commands.run, host.root, x) for x in groups])
 
     async def _states(self) -> Mapping[str, State]:
         states = await self._virsh.states()

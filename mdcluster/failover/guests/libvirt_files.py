@@ -7,11 +7,9 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from mdcluster.failover.guests.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
-from mdcluster.failover.guests.permits import GuestMark
 from mdcluster.host.files import read_bounded
 
 VARIABLES_DIRECTORY: Final = PurePosixPath("/var/lib/libvirt/qemu/nvram")
-_HOOK: Final = "etc/libvirt/hooks/qemu.d/mdcluster"
 _RUN_DIRECTORY: Final = "run/libvirt/qemu"
 
 
@@ -64,16 +62,6 @@ class LibvirtFiles:
 
     def has_saved_state(self, guest: str) -> bool:
         return (self.root / f"var/lib/libvirt/qemu/save/{guest}.save").exists()
-
-    def has_old_hook(self) -> bool:
-        """Return whether an outdated version of mdcluster's hook for libvirt is installed.
-
-        The hook of release 0.8 refuses every start on a failover's array.
-        """
-        return (self.root / _HOOK).exists() and not self.has_current_hook()
-
-    def has_current_hook(self) -> bool:
-        return GuestMark.MAY_START in _read_text(self.root / _HOOK)
 
     def has_secret(self, uuid: str) -> bool:
         return (self.root / f"etc/libvirt/secrets/{uuid}.xml").exists()

@@ -30,18 +30,18 @@ from mdcluster.failover.host.commands import Commands
 SETTLE_S: Final = 60.0
 """How long libvirt may take to tell where the guest is, after a migration has failed."""
 _SETTLE_POLL_S: Final = 0.5
-_TICKET: Final = "mdcluster:migration"
+TICKET: Final = "mdcluster:migration"
 
 
 def with_ticket(xml: str, node: str) -> str:
     """Return the guest's XML with a ticket for `node`, in place of that of its last migration."""
     document = minidom.parseString(xml)  # ElementTree would rename the other namespaces' prefixes.
     domain = document.getElementsByTagName("domain")[0]
-    for old in domain.getElementsByTagName(_TICKET):
+    for old in domain.getElementsByTagName(TICKET):
         old.parentNode.removeChild(old)  # type: ignore[union-attr]
     found = [one for one in domain.getElementsByTagName("metadata") if one.parentNode is domain]
     metadata = found[0] if found else domain.appendChild(document.createElement("metadata"))
-    ticket = metadata.appendChild(document.createElement(_TICKET))
+    ticket = metadata.appendChild(document.createElement(TICKET))
     ticket.setAttribute("xmlns:mdcluster", "urn:mdcluster:migration")
     ticket.appendChild(document.createTextNode(f"to {node}"))
     return domain.toxml()

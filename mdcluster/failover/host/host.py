@@ -8,6 +8,7 @@ from pathlib import Path
 
 from mdcluster.failover.host.batches import Batches
 from mdcluster.failover.host.commands import Commands
+from mdcluster.failover.host.lvm_locks import VolumeGroupLocks
 from mdcluster.failover.host.network import Network
 from mdcluster.failover.host.prober import Prober
 from mdcluster.failover.model.records import MAPPER, HostSetup, Mailbox, Spec
@@ -40,6 +41,7 @@ class Host:
     reset_later: Callable[[], None]
     # Checks repeat, so those that hang would use up asyncio's few threads, which a stop needs.
     check_threads: Workers = field(default_factory=Workers)
+    lvm_locks: VolumeGroupLocks = field(default_factory=VolumeGroupLocks)
     prober: Prober = field(default_factory=Prober)
     unit_queries: Batches[dict[str, str]] = field(default_factory=Batches)
     # A hung network driver blocks every call about addresses and links, which must not delay

@@ -69,6 +69,11 @@ async def volume_list(run: Run) -> VolumeList:
     return VolumeList(entries, has_tags)
 
 
+async def locking_directory(run: Run) -> str:
+    done = await run("lvm", "lvmconfig", "--typeconfig=full", "global/locking_dir")
+    return (_setting(done, "locking_dir") or "/run/lock/lvm").strip('"')
+
+
 async def visible_devices(run: Run, root: Path) -> set[str] | None:
     """Return the paths in the host's devices file, or None if LVM uses no such file.
 

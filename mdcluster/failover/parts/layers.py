@@ -15,6 +15,7 @@ from mdcluster.failover.host.causes import why_unit_failed
 from mdcluster.failover.host.cgroups import Cgroups
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
+from mdcluster.failover.host.lvm_locks import shared_groups
 from mdcluster.failover.host.lvm_settings import LvmAdmission, volume_list
 from mdcluster.failover.host.stack import Devices
 from mdcluster.failover.model.names import luks_unit_name, luks_units
@@ -57,8 +58,12 @@ class GroupReport(NamedTuple):
 
 
 class VolumeGroup:
-    def __init__(self, commands: Commands, devices: Devices, name: str) -> None:
+    def __init__(
+        self, commands: Commands, devices: Devices, name: str, *, is_locked: bool = False
+    ) -> None:
+        """`is_locked` says that this agent holds LVM's lock, for which LVM would wait in vain."""
         self._commands, self._devices, self._name = commands, devices, name
+        self._locking = ("--nolocking",) if is_locked else ()
 
     async def report(self) -> GroupReport:
         columns = f"--options=vg_name,{','.join(GroupReport._fields)}"
@@ -121,7 +126,7 @@ class VolumeGroup:
         devices, own = self._devices, Layer(LayerKind.LVM, self._name)
         below = (one for one in (*devices.arrays, *devices.above()) if devices.layer(one) != own)
         only = f"--devices={','.join(map(devices.path, below))}"
-        done = await self._commands.run("lvm", verb, only, *options, self._name)
+        done = await self._commands.run("lvm", verb, only, *self._locking, *options, self._name)
         if done.code:
             raise PartError(f"{verb} has failed for {self._name}: {done.logged_summary(verb)}")
         return done.output
@@ -129,7 +134,7 @@ class VolumeGroup:
 
 class Layers(ServicePart):
     def __init__(self, host: Host, commands: Commands, setup: HostSetup, spec: Spec) -> None:
-        self._commands, self._spec = commands, spec
+        self._host, self._commands, self._spec = host, commands, spec
         self._devices = devices_of(host, setup, spec)
         self._unlockers = Cgroups(host, luks_units(spec))
 
@@ -138,12 +143,19 @@ class Layers(ServicePart):
             for layer in self._spec.layers:
                 self.step = f"opening the {layer}"
                 if layer.kind is LayerKind.LVM:
-                    await VolumeGroup(self._commands, self._devices, layer.name).activate()
+                    await self._activate(layer.name)
                 elif layer not in self._devices.open_layers():
                     await self._unlock(layer)
         finally:
             self.step = ""
         await self.is_up()
+
+    async def _activate(self, group: str) -> None:
+        host = self._host
+        if group in shared_groups(host.mailbox.plan().jobs):
+            await host.lvm_locks.take(self._commands.run, host.root, group)
+        is_locked = host.lvm_locks.holds(group)
+        await VolumeGroup(self._commands, self._devices, group, is_locked=is_locked).activate()
 
     async def _unlock(self, layer: Layer) -> None:
         unit = luks_unit_name(layer.name)

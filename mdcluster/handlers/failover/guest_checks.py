@@ -14,7 +14,7 @@ from subprocess import CompletedProcess
 from typing import Final
 
 from mdcluster.config.settings import Settings
-from mdcluster.control.checkup import Finding, Topic, errors, warnings
+from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.failover import Failover, Services, Unfitness
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
@@ -26,6 +26,7 @@ from mdcluster.failover.guests.bundles import stamp_epoch
 from mdcluster.failover.guests.domain import Domain, GuestError
 from mdcluster.failover.guests.obstacles import PROGRAM_OBSTACLE
 from mdcluster.failover.guests.processes import find_qemu
+from mdcluster.failover.guests.safeguards import missing_safeguards
 from mdcluster.failover.guests.virsh import QUERY_S, QUERY_TIMEOUT_MS, Virsh
 from mdcluster.failover.host.commands import PATH, CommandOutcome
 from mdcluster.failover.model.guests import Draft, PreparedGuests, is_guest_name
@@ -38,6 +39,7 @@ from mdcluster.runtime.calls import (
     GUESTS_DRAFT,
     GUESTS_PACK,
     GUESTS_PREPARE,
+    GUESTS_SAFEGUARDS,
 )
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.scheduling.workers import Workers
@@ -46,10 +48,6 @@ STEP_S: Final = 60.0
 _VIRSH_DEADLINE_MS: Final = 3 * QUERY_TIMEOUT_MS
 # virsh looks a word up as a UUID first if it has 36 characters, wherever its separators are.
 _UUID: Final = re.compile(r"(?=.{36}$)([- ]*[0-9a-f]{2}){16}", re.IGNORECASE)
-NO_HOOK: Final = (
-    "libvirt's hook is missing or old, so virsh could start a guest on two hosts during a "
-    "migration; install it as LIBVIRT.md describes"
-)
 
 
 class Inspector:
@@ -69,6 +67,7 @@ class Inspector:
         calls.serve(GUESTS_DRAFT, self._on_draft)
         calls.serve(GUESTS_PACK, self._on_pack)
         calls.serve(GUESTS_CHECK, self._on_check)
+        calls.serve(GUESTS_SAFEGUARDS, self._on_safeguards)
         calls.serve(GUESTS_ARRIVAL_CHECK, self._on_arrival_check)
 
     # --- stored failovers -------------------------------------------------------------------------
@@ -98,15 +97,17 @@ class Inspector:
             for failover in self._exchange.failovers()
             for text in _texts(await self._group_problems(failover))
         ]
-        return [*errors(Topic.HOST, *texts), *await self._hook_findings()]
-
-    async def _hook_findings(self) -> list[Finding]:
-        for failover in self._exchange.failovers()[:1]:
-            copies = self._exchange.copies(failover.key)
+        if self._exchange.failovers():
             with suppress(MdclusterError):  # The other checks report files that cannot be read.
-                if not await copies.in_thread(copies.files.has_current_hook):
-                    return warnings(Topic.HOST, NO_HOOK)
-        return []
+                texts += await self._on_safeguards(self._node.env.me.node, None)
+        return errors(Topic.HOST, *texts)
+
+    async def _on_safeguards(self, _: NodeId, __: None) -> list[str]:
+        check = partial(missing_safeguards, self._settings().failover.libvirt_root)
+        try:
+            return await self._workers.run("the guests' safeguards", QUERY_TIMEOUT_MS, check)
+        except OSError as error:
+            return [f"cannot read {error.filename}: {error.strerror}"]
 
     async def _group_problems(self, failover: Failover) -> list[Problem]:
         services, host = failover.config.services, self._host_of(failover)

@@ -1,8 +1,10 @@
 """The step of `--failover` that copies the guests to the candidates, and has them checked there."""
 
+import asyncio
 from typing import Final
 
 from mdcluster.control.verbs import FailoverArgs
+from mdcluster.core.model.cluster import Voter
 from mdcluster.core.model.failover import FailoverConfig
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Refusal
@@ -12,10 +14,11 @@ from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.failover.model.guests import Draft
 from mdcluster.handlers.failover.candidates import candidates_of, merged
 from mdcluster.handlers.node_access import NodeAccess
-from mdcluster.runtime.calls import GUESTS_PREPARE
+from mdcluster.runtime.calls import GUESTS_PREPARE, GUESTS_SAFEGUARDS
 from mdcluster.status.views import node_names
 
 _TIMEOUT_S: Final = 150.0
+_SAFEGUARDS_TIMEOUT_S: Final = 30.0
 
 
 async def prepare(
@@ -32,6 +35,8 @@ async def prepare(
     failover = failover_of(view.cluster, config.services.volumes[0].array)
     # The check of a candidate that has never connected is reported with the other services.
     voters = [voter for voter in candidates_of(view.cluster, config) if voter.node]
+    if args.guests:
+        await _require_safeguards(node, voters)
     draft = Draft(
         config.services,
         _source(node, view, config),
@@ -48,6 +53,22 @@ async def prepare(
         raise RequestError(Refusal(Code.PREPARE_FAILED, cause)) from None
     problems = merged(voters, [[*texts] for texts in prepared.problems])
     return "" if draft.definitions else prepared.definitions, problems
+
+
+async def _require_safeguards(node: NodeAccess, voters: list[Voter]) -> None:
+    """Refuse a candidate without libvirt's hook or the udev rule, even with `--force`."""
+
+    async def ask(voter: Voter) -> list[str]:
+        assert voter.node is not None
+        try:
+            return await node.runtime.remote_calls.call(
+                voter.node, GUESTS_SAFEGUARDS, None, _SAFEGUARDS_TIMEOUT_S
+            )
+        except MdclusterError:  # It runs 0.9, or the other checks report that it is down.
+            return []
+
+    if problems := merged(voters, await asyncio.gather(*map(ask, voters))):
+        raise RequestError(Refusal(Code.PREPARE_FAILED, "; ".join(problems)))
 
 
 def _source(node: NodeAccess, view: NodeView, config: FailoverConfig) -> NodeId:

@@ -1,8 +1,12 @@
 """The files that `make install` adds to a host, and the files that `make uninstall` keeps."""
 
+import os
 import subprocess
 from pathlib import Path
 
+import pytest
+
+from mdcluster.hostfiles import SHARE_DIR
 from tests.unit.limits import LIMIT_S
 
 ROOT = Path(__file__).parents[3]
@@ -29,12 +33,39 @@ def test_uninstall_keeps_configuration_and_state(tmp_path: Path) -> None:
     assert {
         "etc/systemd/system/mdclusterd.service",
         "etc/udev/rules.d/63-mdcluster.rules",
+        "etc/udev/rules.d/63-mdcluster-guests.rules",
+        "etc/libvirt/hooks/qemu.d/mdcluster",
         "etc/needrestart/conf.d/mdcluster.conf",
         "usr/lib/dracut/modules.d/90mdcluster/module-setup.sh",
         "usr/share/bash-completion/completions/mdcadm",
     } < files(tmp_path)
     make("uninstall", f"DESTDIR={tmp_path}")
     assert files(tmp_path) == own
+
+
+@pytest.mark.parametrize("installer", ["make", "package"])
+def test_a_hook_that_was_copied_by_hand_is_kept_where_libvirt_does_not_run_it(tmp_path, installer):
+    hooks = tmp_path / "etc/libvirt/hooks"
+    (hooks / "qemu.d").mkdir(parents=True)
+    for name in ("qemu", "qemu.d/other", "qemu.d/mdcluster"):
+        (hooks / name).write_text(name)
+        (hooks / name).chmod(0o755)
+    (tmp_path / "usr/share").mkdir(parents=True)
+    (tmp_path / "usr/share/mdcluster").symlink_to(SHARE_DIR)
+    env = os.environ | {"DPKG_ROOT": str(tmp_path)}
+    for _ in range(2):
+        if installer == "make":
+            make("install-host", f"DESTDIR={tmp_path}")
+        else:
+            subprocess.run(["sh", ROOT / "debian/postinst", "configure"], env=env, check=True)
+    hook = (SHARE_DIR / "examples/libvirt-qemu-hook").read_text()
+    found = {x: ((hooks / x).read_text(), os.access(hooks / x, os.X_OK)) for x in files(hooks)}
+    assert found == {
+        "qemu": ("qemu", True),
+        "qemu.d/other": ("qemu.d/other", True),
+        "qemu.d/mdcluster": (hook, True),
+        "mdcluster.old": ("qemu.d/mdcluster", False),
+    }
 
 
 def test_nothing_of_an_earlier_build_is_installed() -> None:

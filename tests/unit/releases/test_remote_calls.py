@@ -101,6 +101,7 @@ EXCHANGES = [
     (calls.GUESTS_DRAFT, "t", "t", DRAFT, IN_OLD_CODE),
     (calls.GUESTS_PACK, "t", "t", "d", '"d"'),
     (calls.GUESTS_CHECK, "t", "t", ["x"], '["x"]'),
+    (calls.GUESTS_SAFEGUARDS, None, "", ["x"], '["x"]'),
     (calls.GUESTS_ARRIVAL_CHECK, "r", "r", "no memory", '"no memory"'),
 ]
 OLD_CLASSES = {
@@ -183,10 +184,11 @@ def test_each_call_and_question_has_a_row():
 
 @pytest.mark.usefixtures("old_python")
 def test_the_previous_release_knows_each_name(old_tree):
+    """The exceptions are new, and their callers tolerate a refusal."""
     source = "".join(path.read_text() for path in old_tree.rglob("*.py"))
     names = [call.name for call in declared(calls, RemoteCall)]
     assert len({*names}) == len(names)
-    assert [name for name in names if f'"{name}"' not in source] == []
+    assert [name for name in names if f'"{name}"' not in source] == ["guests_safeguards"]
 
 
 def test_arguments_and_results_are_sent_as_before(old_python):
