@@ -1,8 +1,6 @@
 """Blocking checks of one node's configuration, for `--check`, the log and `mdcadm --doctor`."""
 
-import stat
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 from mdcluster.config.checks import cluster_findings
@@ -10,11 +8,11 @@ from mdcluster.config.clusterips import ClusterFile
 from mdcluster.config.settings import Settings
 from mdcluster.control.access import group_warnings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
-from mdcluster.core.model.cures import Cure
 from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.sites import site_warnings
+from mdcluster.daemon.checks.writable_files import writable_files
 from mdcluster.daemon.keys import all_nodes_on_one_machine, unencrypted_link_warnings
-from mdcluster.fence.corosync import corosync_warnings
+from mdcluster.fence.corosync import corosync_dangers, corosync_warnings
 from mdcluster.witness.backends import quorum_warnings
 
 
@@ -31,16 +29,17 @@ def configuration_findings(
     yield from _fencing_gaps(settings, file)
     yield from host.findings(settings, settings_file, assume_stacks=assume_stacks)
     yield from warnings(Topic.FENCING, *corosync_warnings(settings, len(file.voters), host.ROOT))
+    yield from other_stack_dangers(settings)
     yield from warnings(
         Topic.SETTINGS, *file.warnings, *group_warnings(settings.control.read_group)
     )
     yield from warnings(Topic.KEYS, *unencrypted_link_warnings(file))
-    with suppress(OSError):
-        if file.uses_keys and clusterips.stat().st_mode & stat.S_IWOTH:
-            cure = Cure((("chmod", "644", str(clusterips)),))
-            text = f"any user can add a key to {clusterips}; run {cure}"
-            yield from errors(Topic.KEYS, text)
+    yield from writable_files(settings, settings_file, clusterips)
     yield from warnings(Topic.SITES, *site_warnings(settings, file))
+
+
+def other_stack_dangers(settings: Settings) -> list[Finding]:
+    return errors(Topic.FENCING, *corosync_dangers(settings, host.ROOT))
 
 
 def witness_findings(settings: Settings, file: ClusterFile) -> list[Finding]:

@@ -24,7 +24,7 @@ class WorkerContext(NamedTuple):
     state_dir: str
     socket: str
     members: tuple[str, ...]
-    preempt_abort: bool | None = None
+    may_abort: bool = True
 
     @property
     def record_path(self) -> Path:

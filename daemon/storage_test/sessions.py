@@ -116,7 +116,7 @@ class StorageTests:
         settings = self._settings()
         state_dir, members = str(settings.paths.state_dir), tuple(settings.driver.members)
         return WorkerContext(
-            run, state_dir, str(self._socket), members, settings.fence.preempt_abort
+            run, state_dir, str(self._socket), members, settings.fence.preempt_abort is not False
         )
 
     def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:

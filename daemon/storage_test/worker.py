@@ -192,8 +192,8 @@ class Worker:
 
     def preempt(self, step: StorageTestStep) -> bool:
         """Preempt as a fence does, and return whether it would then wait for writes in flight."""
-        path, abort = self._held(step).first_path, self._context.preempt_abort
-        abort = path.can_abort if abort is None else abort
+        path = self._held(step).first_path
+        abort = self._context.may_abort and path.can_abort
         both_keys = self._keys[self._slot], self._keys[step.slot]
         try:
             removed = path.preempt(*both_keys, abort=abort)

@@ -3,7 +3,9 @@
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from os.path import realpath
 from pathlib import Path
+from typing import Literal
 
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import InvalidValueError
@@ -21,6 +23,8 @@ SETTLE_TIME_RANGE_MS = (0, 3_600_000)
 STATUS_INTERVAL_RANGE_MS = (1_000, 86_400_000)
 
 Options = Mapping[str, str]
+AbortSetting = Literal[False] | tuple[str, ...] | None
+"""Where to use SCSI PREEMPT AND ABORT: nowhere, also on these disks, or only where it is safe."""
 
 _NEW_NAMES = {"port": "plug", "ipaddr": "ip", "udpport": "ipport"}
 _SELECTS_NO_MACHINE = re.compile(
@@ -86,7 +90,7 @@ class FenceSettings:
     agent: AgentSettings | None = None
     reservations: tuple[str, ...] = ()  # globs of the disks to fence by persistent reservation
     stall_limit_ms: int | None = None  # the longest pause of writes that applications tolerate
-    preempt_abort: bool | None = None  # whether to use SCSI PREEMPT AND ABORT; None: where it works
+    preempt_abort: AbortSetting = None
     reserve_all_members: bool = False  # whether to reserve members that `reservations` omits
 
     def providers(self, driver_kind: str) -> tuple[str, ...]:
@@ -127,6 +131,24 @@ def parse_devices(value: object) -> tuple[str, ...]:
             'the paths or globs of the members, e.g. ["/dev/disk/by-id/wwn-0x6001405*"]'
         )
     return tuple(paths)
+
+
+def parse_abort(value: object) -> AbortSetting:
+    """An abort that is wrongly trusted corrupts data, so only a disk's name overrides the doubt."""
+    if isinstance(value, bool):
+        return None if value else False
+    if not isinstance(value, list) or not all(
+        isinstance(path, str) and re.fullmatch(r"/[^*?[\0]+", path) for path in value
+    ):
+        raise InvalidValueError('true, false, or the paths of single disks, like ["/dev/mapper/a"]')
+    return tuple(value)
+
+
+def uses_abort(setting: AbortSetting, path: str, *, is_safe: bool) -> bool:
+    """`is_safe` says that the disk at `path` is not on storage with a faulty abort."""
+    if setting is False:
+        return False
+    return is_safe or realpath(path) in map(realpath, setting or ())
 
 
 def parse_options(value: object) -> Options:

@@ -360,7 +360,7 @@ _VALIDATORS: dict[str, _Validators] = {
         "order": fencing.parse_order,
         "reservations": fencing.parse_devices,
         "reserve_all_members": _boolean,
-        "preempt_abort": _boolean,
+        "preempt_abort": fencing.parse_abort,
         "stall_limit_ms": _integer_validator(1, 86_400_000),
     },
     "fence.agent": {

@@ -19,7 +19,7 @@ _DLM_FENCING_OFF = re.compile(r"(?:enable_fencing[= ]\s*|(?<![\w-])-f\s*)0\b")
 
 def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[str]:
     conf = _read_config(root, "etc/corosync/corosync.conf")
-    nodes = len(re.findall(r"^\s*node\s*\{", conf, re.M))
+    nodes = _node_count(conf)
     if nodes < 2:  # corosync is not installed, or still has its packaged example configuration.
         return
     if nodes != voters:
@@ -27,17 +27,23 @@ def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[s
             f"corosync has {nodes} nodes and clusterips has {voters} voters, so they can keep "
             "different sides of a split network; list the same hosts in both"
         )
-    coefficient_ms = _config_number(conf, "token_coefficient", TOKEN_COEFFICIENT_MS)
-    token_ms = _config_number(conf, "token", TOKEN_MS) + (nodes - 2) * coefficient_ms
-    if token_ms <= settings.timing.suspect_ms:
+    if nodes % 2 == 0 and _TIE_BREAKER.search(conf):
+        token_ms = _token_ms(conf)
+        consensus_ms = _config_number(conf, "consensus", round(token_ms * CONSENSUS_TO_TOKEN_RATIO))
+        off_ms = power_off_ms(settings, host_hazards(settings))
+        yield from _tie_breaker_warnings(token_ms + consensus_ms, off_ms)
+
+
+def corosync_dangers(settings: Settings, root: Path) -> Iterator[str]:
+    """Yield the settings with which the other stack's recovery can corrupt a shared array."""
+    conf = _read_config(root, "etc/corosync/corosync.conf")
+    if _node_count(conf) < 2:
+        return
+    if (token_ms := _token_ms(conf)) <= settings.timing.suspect_ms:
         yield (
             f"corosync's token of {token_ms} ms can start the recovery of a dead node before "
             f"reads are pinned; raise it above timing.suspect_ms = {settings.timing.suspect_ms}"
         )
-    if nodes % 2 == 0 and _TIE_BREAKER.search(conf):
-        consensus_ms = _config_number(conf, "consensus", round(token_ms * CONSENSUS_TO_TOKEN_RATIO))
-        off_ms = power_off_ms(settings, host_hazards(settings))
-        yield from _tie_breaker_warnings(token_ms + consensus_ms, off_ms)
     if _DLM_FENCING_OFF.search(
         _read_config(root, "etc/dlm/dlm.conf", "etc/default/dlm", "etc/sysconfig/dlm")
     ):
@@ -45,6 +51,15 @@ def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[s
             "the DLM's fencing is switched off, so GFS2 and lvmlockd can take the locks of a host "
             "that still writes; remove enable_fencing=0 or -f 0"
         )
+
+
+def _node_count(conf: str) -> int:
+    return len(re.findall(r"^\s*node\s*\{", conf, re.M))
+
+
+def _token_ms(conf: str) -> int:
+    coefficient_ms = _config_number(conf, "token_coefficient", TOKEN_COEFFICIENT_MS)
+    return _config_number(conf, "token", TOKEN_MS) + (_node_count(conf) - 2) * coefficient_ms
 
 
 def _tie_breaker_warnings(decides_ms: int, off_ms: int | None) -> Iterator[str]:

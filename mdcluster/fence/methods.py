@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from mdcluster.config.fencing import uses_abort
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.rules.forecast.facts import FenceMethod, Provider
@@ -31,7 +32,8 @@ def _action_ms(
         return runs * POWER_OFF_MS + settle_ms(settings)
     if provider is not Provider.RESERVATION:
         return 0
-    aborts = settings.fence.preempt_abort
-    if aborts is None:
-        aborts = all(Lun(path).can_abort for path in members)
+    setting = settings.fence.preempt_abort
+    aborts = setting is not False and all(
+        uses_abort(setting, path, is_safe=Lun(path).can_abort) for path in members
+    )
     return 0 if aborts else settings.timing.write_settle_ms

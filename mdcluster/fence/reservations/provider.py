@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
+from mdcluster.config.fencing import AbortSetting, uses_abort
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model.ids import DeviceId, Incarnation
 from mdcluster.core.timing import Timing
@@ -51,7 +52,7 @@ class ReservationFence:
     """Fences a node by preempting its reservation key on the members.
 
     `is_host_up` says whether a node's kernel answers, and `has_rebooted` whether its next boot was
-    seen. `abort` selects PREEMPT AND ABORT. If None, it is used on the devices where it is safe.
+    seen. `abort` says where to use PREEMPT AND ABORT.
     `require_member` raises MdclusterError if the path that was found may lead to a clone.
     """
 
@@ -66,7 +67,7 @@ class ReservationFence:
         observer: FenceObserver,
         *,
         is_host_up: Callable[[str], Awaitable[bool]],
-        abort: bool | None,
+        abort: AbortSetting,
         has_rebooted: Callable[[Incarnation], bool],
         require_member: Callable[[DeviceId, str], Awaitable[None]],
         clock_ms: Callable[[], int] = boottime_ms,
@@ -184,7 +185,7 @@ class ReservationFence:
         try:
             path = await self._find_path(device)
             await self._require_member(device, path)
-            abort = self._registrations.can_abort(path) if self.abort is None else self.abort
+            abort = uses_abort(self.abort, path, is_safe=self._registrations.can_abort(path))
             preempt = partial(
                 self._registrations.preempt, path, request.incarnation, rebooted=self._has_rebooted
             )

@@ -391,3 +391,12 @@ def test_the_repair_after_a_crash_is_skipped_only_for_named_arrays(value):
     assert named.resync.skip_crash_repair == ("data",)
     with pytest.raises(SettingsError, match="names of single arrays"):
         parse_settings(f"[resync]\nskip_crash_repair = {value}")
+
+
+def test_a_doubtful_abort_is_trusted_only_on_named_disks():
+    def parsed(value):
+        return parse_settings(f"[fence]\npreempt_abort = {value}").fence.preempt_abort
+
+    assert [*map(parsed, ("true", "false", "['/dev/a']"))] == [None, False, ("/dev/a",)]
+    with pytest.raises(SettingsError, match="single disks"):
+        parsed("['/dev/sd*']")

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.config.settings import parse_settings
-from mdcluster.fence.corosync import corosync_warnings
+from mdcluster.fence.corosync import corosync_dangers, corosync_warnings
 from tests.support.fence_settings import AGENT, KERNEL, WATCHDOG
 
 MANUAL = (Path(__file__).parents[3] / "docs/recipes/COROSYNC.md").read_text()
@@ -20,7 +20,9 @@ def warnings(tmp_path):
         for name, text in {"etc/corosync/corosync.conf": conf, **dict(files)}.items():
             (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / name).write_text(text)
-        return "\n".join(corosync_warnings(parse_settings(KERNEL + settings), voters, tmp_path))
+        parsed = parse_settings(KERNEL + settings)
+        found = *corosync_warnings(parsed, voters, tmp_path), *corosync_dangers(parsed, tmp_path)
+        return "\n".join(found)
 
     return of
 

@@ -21,6 +21,7 @@ from tests.vm.lab.kernels import NEWEST
 MOVE, HOST, SITE = "planned move", "the owner loses power", "the owner's site loses power"
 TARGETS_S = {MOVE: 2, HOST: 12, SITE: 12}
 QUIET_S = 5
+TRUSTED_ABORTS = 'preempt_abort = ["/dev/mapper/d1", "/dev/mapper/d2"]\n'
 UNIT = """[Service]
 Type=oneshot
 RemainAfterExit=yes
@@ -44,7 +45,7 @@ class ScsiHosts(database.DatabaseCluster):
         self.unit = "write-file.service"
 
     def _fencing(self):
-        return super()._fencing() + "preempt_abort = true\n" * uses_uml()
+        return super()._fencing() + TRUSTED_ABORTS * uses_uml()
 
     def create_failover(self):
         self.lab.each(lambda guest: guest.write_text(f"/etc/systemd/system/{self.unit}", UNIT))

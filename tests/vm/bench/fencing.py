@@ -27,6 +27,7 @@ STARTED = "failover: starting on node2"
 SOFTDOG = "modprobe softdog nowayout=0; ln -s $(ls /dev/watchdog? | tail -1) /dev/softdog"
 PROGRAMS = "[failover]\nstart_program = '/bin/true'\nstop_program = '/bin/true'\n"
 RESERVATIONS = "[fence]\nreservations = ['/dev/mapper/d?']\n"
+TRUSTED_ABORTS = 'preempt_abort = ["/dev/mapper/d1", "/dev/mapper/d2"]\n'
 WATCHDOG = "[fence]\nwatchdog = '/dev/softdog'\n"
 AGENT = (
     f"[fence.agent]\ncommand = '{FENCE_AGENT}'\n"
@@ -44,7 +45,7 @@ class Kind(NamedTuple):
 
 KINDS = {
     # Linux's target stands in for storage that aborts. This setting is unfit for production there.
-    "reservations with an abort": Kind(f"{RESERVATIONS}preempt_abort = true\n", DEFAULT, 12),
+    "reservations with an abort": Kind(RESERVATIONS + TRUSTED_ABORTS, DEFAULT, 12),
     "reservations": Kind(RESERVATIONS, DEFAULT),
     "reservations, short timings": Kind(RESERVATIONS, SHORT),
     "fence agent": Kind(AGENT, DEFAULT),

@@ -99,11 +99,18 @@ async def test_a_key_that_was_never_registered_aborts_nothing(san, disk):
 
 @pytest.mark.parametrize(
     ("can_abort", "setting", "aborts"),
-    [(True, None, True), (False, None, False), (False, True, True), (True, False, False)],
+    [
+        (True, None, True),
+        (False, None, False),
+        (False, "named", True),
+        (False, ("/dev/other",), False),
+        (True, False, False),
+    ],
 )
 async def test_writes_that_are_not_aborted_are_waited_for(san, can_abort, setting, aborts):
     """The wait for writes in flight starts at the preemption, however old the reservation is."""
     san.disks[san.d1].can_abort, now_ms = can_abort, boottime_ms() + 10 * Timing().write_settle_ms
+    setting = (san.d1,) if setting == "named" else setting
     fence = san.fence(clock=lambda: now_ms, abort=setting)
     said = await fence.fence(FENCE_B)
     assert (san.registered(), san.disks[san.d1].aborts) == (["a", "a"], aborts)
