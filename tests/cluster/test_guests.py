@@ -201,7 +201,7 @@ def test_the_survivors_memory_must_hold_the_guests_of_other_failovers_too(cluste
     def is_lacking():
         return lack in " ".join(cluster.report("--doctor").split())
 
-    cluster.command(*command, "--force")
+    cluster.command(*command, "--accept-risk=s")
     until_mail_runs_on("a")
     assert is_lacking()
     cluster.command("--failover-move", "s", "b", "--cold")
@@ -283,6 +283,6 @@ def test_no_definition_travels_without_keys(tmp_path):
     with Hypervisors(tmp_path, has_keys=False) as cluster:
         cluster.start_all()
         assert "only over links with keys" in refusal(cluster, "c", "--failover", "r", "--guest=db")
-        cluster.command("--failover", "r", "--guest=db", "--force")
+        cluster.command("--failover", "r", "--guest=db", "--accept-risk=r")
         cluster.until_write_on("a", "db")
         assert not stored(cluster, "b", "db")

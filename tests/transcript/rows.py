@@ -107,4 +107,9 @@ class Intended(NamedTuple):
     reason: str  # a sentence of CHANGELOG.md
 
 
-INTENDED: list[Intended] = []
+INTENDED: list[Intended] = [
+    Intended(
+        r"\w+: --grow r --size=(4M|2048|8M): .*",
+        "Without it, or a confirmation on a terminal, a shrink is refused.",
+    ),
+]

@@ -41,10 +41,10 @@ class StackedCluster(database.DatabaseCluster):
         self.each(PREPARE + "systemctl daemon-reload")
         shell(first, MAKE_STACK + database.CREATE.format(version=self._version))
         second.run("tar xPf -", stdin=first.read_bytes("/tmp/settings.tar"))
-        trial = "mdcadm --failover data --mount=auto --unit=nfs-server --dry-run"
+        trial = "mdcadm --failover data --mount=auto --unit=nfs-server --dry-run --accept-risk=data"
         assert "lose their locks" in " ".join(shell(second, trial).split())
-        warning = shell(second, f"{trial} --address={self.outside.address}/24")
-        assert self.outside.machine.mac in warning
+        refusal = shell(second, f"{trial} --address={self.outside.address}/24", code=1)
+        assert self.outside.machine.mac in refusal
         run_recipe(self.lab, "NFS.md", "Keep the locks")
         assert "NFS clients" not in run_recipe(self.lab, "NFS.md", "Export and start")
         add_database = f"mdcadm --failover data --unit=nfs-server,{self.unit}"

@@ -219,10 +219,10 @@ VERB_HELP: Final = {
         "--failover pool --guest=web --guest=db",
         "--failover data --prefer=alpha,beta",
         options="mount mount-options drop-mount unit address interface prefer candidates "
-        "with-array guest reboot no-reboot force",
-        text="It checks the candidates first; --force accepts one that fails or is down. A running "
-        "failover changes in place, and --dry-run says what would stop or restart. It warns of "
-        "nested mount points, a system directory and an address that is in use.",
+        "with-array guest reboot no-reboot force accept-risk",
+        text="It checks the candidates first. --force passes over one that is down, and "
+        "--accept-risk overrides the findings. A running failover changes in place, and --dry-run "
+        "says what would stop or restart.",
         codes="1 also if the settings are stored but the services do not start, or if a change "
         "has failed and is undone."),
     "failover-move": _change("--failover-move ARRAY NODE", "--failover-move data beta",

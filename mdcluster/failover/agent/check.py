@@ -72,10 +72,7 @@ async def host_problems(
 
 
 async def address_claims(host: Host, setup: HostSetup, spec: Spec) -> list[str]:
-    """Return a warning for each of the failover's addresses for which another host answers.
-
-    These are only warnings, since the other host may be a proxy, or about to be retired.
-    """
+    """Return a finding for each of the failover's addresses for which another host answers."""
     if not spec.address or setup.is_embedded or any(spec_problems(spec, setup)):
         return []
     found = []

@@ -38,40 +38,55 @@ async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverCo
 
 
 async def warnings(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
-    """Return the candidates' warnings about scripts whose interpreter is missing, the NFS setup,
-    the LVM and LUKS layers, and new addresses that are in use already.
-
-    None of these makes `--failover` refuse the settings.
-    """
-    services = config.services
+    """Return the candidates' warnings about scripts whose interpreter is missing, and about the
+    LVM and LUKS layers. These can keep a start from working, but lose nothing."""
+    services, voters = config.services, candidates_of(cluster, config)
+    found = await _findings(calls, voters, FAILOVER_PROGRAM_CHECK, None)
     # The check needs all layers at once. If they do not fit, the doctor and the forecast remain.
-    storage = portions(_storage_only(services)) if services.layers else []
-    # The owner of a failover answers for its address, so only a new address has to be free.
-    known = {
-        x.partition("/")[0] for one in cluster.failovers for x in one.config.services.addresses
-    }
-    new = [one for one in services.addresses if one.partition("/")[0] not in known]
+    if services.layers and len(storage := portions(_storage_only(services))) == 1:
+        found += await _findings(calls, voters, FAILOVER_LAYER_CHECK, storage[0])
+    return found
 
-    async def check(node: NodeId, call: RemoteCall[A, list[str]], argument: A) -> list[str]:
-        try:
-            return await calls.call(node, call, argument, _CHECK_TIMEOUT_S)
-        except MdclusterError:  # `problems` reports a node that is down.
-            return []
 
-    async def ask(voter: Voter) -> list[str]:
-        if (node := voter.node) is None:
-            return []
-        found = [*await check(node, FAILOVER_PROGRAM_CHECK, None)]
-        if NFS_UNIT in services.units:
-            found += await check(node, FAILOVER_NFS_CHECK, services.mount_points)
-        if len(storage) == 1:
-            found += await check(node, FAILOVER_LAYER_CHECK, storage[0])
-        if new:
-            found += await check(node, FAILOVER_ADDRESS_CHECK, _only_addresses(services, new))
-        return found
-
+async def lost_locks(
+    calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig
+) -> list[str]:
+    """Return why NFS clients would lose their locks in a move, if the failover gains the server."""
+    services, old = config.services, failover_of(cluster, config.services.arrays[0])
+    if NFS_UNIT not in services.units or (old and NFS_UNIT in old.config.services.units):
+        return []
     voters = candidates_of(cluster, config)
-    return merged(voters, await asyncio.gather(*map(ask, voters)))
+    return await _findings(calls, voters, FAILOVER_NFS_CHECK, services.mount_points)
+
+
+async def address_claims(
+    calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig, accepted: Sequence[str]
+) -> dict[str, list[str]]:
+    """Return the findings for each address for which another host answers, unless it is accepted.
+
+    The owner of a failover answers for its address, so only a new address has to be free.
+    """
+    known = [x for one in cluster.failovers for x in one.config.services.addresses]
+    skipped = {one.partition("/")[0] for one in (*known, *accepted)}
+    new = [one for one in config.services.addresses if one.partition("/")[0] not in skipped]
+    voters = candidates_of(cluster, config)
+    probes = (_only_addresses(config.services, [one]) for one in new)
+    found = await asyncio.gather(
+        *(_findings(calls, voters, FAILOVER_ADDRESS_CHECK, probe) for probe in probes)
+    )
+    return {one.partition("/")[0]: texts for one, texts in zip(new, found, strict=True) if texts}
+
+
+async def _findings(
+    calls: RemoteCalls, voters: list[Voter], call: RemoteCall[A, list[str]], argument: A
+) -> list[str]:
+    async def ask(node: NodeId | None) -> list[str]:
+        try:
+            return await calls.call(node, call, argument, _CHECK_TIMEOUT_S) if node else []
+        except MdclusterError:  # `problems` reports a node that does not answer.
+            return []
+
+    return merged(voters, await asyncio.gather(*(ask(voter.node) for voter in voters)))
 
 
 def candidates_of(cluster: ClusterState, config: FailoverConfig) -> list[Voter]:

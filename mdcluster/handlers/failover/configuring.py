@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from mdcluster.control.routine_waits import ROUTINE_MS
@@ -12,6 +12,7 @@ from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.changes import SetFailover, StartArray
 from mdcluster.core.model.failover import Failover, FailoverConfig, Services
 from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.rules.data_loss import risk_refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
@@ -22,17 +23,18 @@ from mdcluster.failover.model.stacks import AUTO, StorageStack
 from mdcluster.handlers.failover import candidates, guests, live_changes, stacks
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests import failover as requests
+from mdcluster.requests.acceptance import is_accepted
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.status.failover.reports import array_names
-from mdcluster.status.views import array_states
+from mdcluster.status.views import array_states, connected_nodes
 
-_FORCE_HINT: Final = "fix that, name other nodes with --candidates, or give --force"
+_CURE: Final = "fix that, or name other nodes with --candidates"
 
 
 @dataclass(frozen=True, slots=True)
 class Checked:
     changes: Changes = ()  # If there are none, the request is built as usual.
-    warnings: tuple[str, ...] = ()  # They include the problems that `force` has overridden.
+    warnings: tuple[str, ...] = ()  # They include the problems that the command has overridden.
     activations: tuple[StartArray, ...] = ()  # These must be done before `changes`.
     interruptions: tuple[str, ...] = ()  # of a running failover
 
@@ -60,11 +62,7 @@ class Configurator:
         stack = await stacks.find(self._node, requests.arrays_to_search(args, self._view()))
         config = requests.new_config(args, view := self._view(), stack)
         with _told_if_slow(sink, "waiting for the check of each candidate"):
-            warnings = await self._problems(args, config, stack)
-            definitions, of_guests = await guests.prepare(self._node, args, config)
-        if of_guests and not args.force:
-            raise RequestError(Refusal(Code.NEEDS_FORCE, "; ".join(of_guests), _FORCE_HINT))
-        warnings += [text for text in of_guests if text not in warnings]
+            definitions, warnings = await self._check_candidates(args, config, stack)
         warnings += mount_warnings(config, view)
         warnings += _left_behind(config.services, stack, view)
         warnings += await candidates.warnings(self._node.runtime.remote_calls, view.cluster, config)
@@ -89,27 +87,57 @@ class Configurator:
             (*live_changes.interruptions(old, new, present, names),),
         )
 
-    async def _problems(
+    async def _check_candidates(
         self, args: FailoverArgs, config: FailoverConfig, stack: StorageStack
-    ) -> list[str]:
-        """Check the arrays and the candidates, and raise `RequestError` if they have problems.
+    ) -> tuple[str, list[str]]:
+        """Return the digest of the guests' new definitions, and the overridden findings.
 
-        Return the problems as warnings instead if the command has `--force`, or if they only
-        concern mounts that the command has not named.
+        `--force` passes over only the candidates that are down. A finding can mean that a takeover
+        loses data, as with a guest's disk outside the arrays, so it needs `--accept-risk`.
         """
-        found = [text async for text in stacks.unmountable_arrays(self._node, config.services)]
-        if found and not args.force:
-            raise RequestError(Refusal(Code.NEEDS_FORCE, "; ".join((*found, *stack.problems))))
-        calls, cluster = self._node.runtime.remote_calls, self._view().cluster
-        found += await candidates.problems(calls, cluster, config)
-        if not found or args.force:
+        view, calls = self._view(), self._node.runtime.remote_calls
+        state = self._node.array(config.services.arrays[0])
+        accepted = is_accepted(state, args.accept_risk)
+        voters = candidates.candidates_of(view.cluster, config)
+        up = tuple(voter.name for voter in voters if voter.node in connected_nodes(view))
+        down = [f"{one.name}: not checked: it is down" for one in voters if one.name not in up]
+        if down and not (args.force or accepted):
+            hint = "start its daemon, name other nodes with --candidates, or give --force"
+            raise RequestError(Refusal(Code.NEEDS_FORCE, "; ".join(down), hint))
+        config = replace(config, nodes=up or config.nodes)
+
+        def require_acceptance(found: list[str]) -> list[str]:
+            if found and not accepted:
+                raise RequestError(risk_refusal(state.name, "; ".join(found), _CURE))
             return found
-        # A problem that only concerns mounts which the command has not named is just a warning.
-        if args.mount != AUTO:
-            named = requests.new_config(args, self._view(), stack.without_plain_mounts())
-            if named != config and not await candidates.problems(calls, cluster, named):
-                return found
-        raise RequestError(Refusal(Code.NEEDS_FORCE, "; ".join(found), _FORCE_HINT))
+
+        found = [text async for text in stacks.unmountable_arrays(self._node, config.services)]
+        require_acceptance(found and [*found, *stack.problems])
+        if problems := await candidates.problems(calls, view.cluster, config):
+            is_about_named = await self._named_parts_have_problems(args, config, stack)
+            found += require_acceptance(problems) if is_about_named else problems
+        found += require_acceptance(await candidates.lost_locks(calls, view.cluster, config))
+        claims = await candidates.address_claims(calls, view.cluster, config, args.accept_risk)
+        if claims:
+            hint = "choose a free address, or remove it there; to keep both, give --accept-risk="
+            cause = "; ".join(text for texts in claims.values() for text in texts)
+            hint += " --accept-risk=".join(claims)
+            raise RequestError(Refusal(Code.NEEDS_ACCEPTANCE, cause, hint))
+        # `force` lets this host's files replace guests' bundles that no node in reach has.
+        definitions, of_guests = await guests.prepare(
+            self._node, args._replace(force=accepted), config
+        )
+        return definitions, [*dict.fromkeys((*down, *found, *require_acceptance(of_guests)))]
+
+    async def _named_parts_have_problems(
+        self, args: FailoverArgs, config: FailoverConfig, stack: StorageStack
+    ) -> bool:
+        """A problem that concerns only mounts which the command has not named is just a warning."""
+        if args.mount == AUTO:
+            return True
+        named = requests.new_config(args, view := self._view(), stack.without_plain_mounts())
+        named, calls = replace(named, nodes=config.nodes), self._node.runtime.remote_calls
+        return named == config or bool(await candidates.problems(calls, view.cluster, named))
 
 
 def _changing_failover(view: NodeView, config: FailoverConfig) -> Failover | None:

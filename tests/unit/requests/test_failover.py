@@ -24,7 +24,7 @@ from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.failover.model.mount_warnings import mount_warnings
 from mdcluster.failover.model.stacks import StorageStack
-from mdcluster.handlers.failover.candidates import portions, warnings
+from mdcluster.handlers.failover.candidates import address_claims, portions
 from mdcluster.handlers.failover.commands import FailoverCommands
 from mdcluster.handlers.failover.configuring import Checked, Configurator
 from mdcluster.handlers.failover.goals import Goal
@@ -227,8 +227,9 @@ async def test_only_a_new_address_is_probed_and_a_silent_daemon_is_passed_over()
         return await probe() if method is FAILOVER_ADDRESS_CHECK else []
 
     calls = Mock(call=call)
-    assert await warnings(calls, view(model.Failover(config)).cluster, config) == []
-    assert await warnings(calls, view().cluster, config) == ["n1: it is in use"]
+    assert await address_claims(calls, view(model.Failover(config)).cluster, config, ()) == {}
+    found = await address_claims(calls, view().cluster, config, ())
+    assert found == {"192.0.2.10": ["n1: it is in use"]}
 
 
 @pytest.mark.parametrize("mount", ["auto", "/srv/b/"])
