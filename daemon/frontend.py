@@ -26,6 +26,7 @@ from mdcluster.daemon.monitors.write_caches import CacheKeeper
 from mdcluster.daemon.node_verbs import NodeVerbs
 from mdcluster.daemon.startup import ClusterNetwork, Core, EffectHandlers
 from mdcluster.fence.watchdog.pretimeout import kept_pretimeout_text
+from mdcluster.handlers.auto_assembly import AutoAssembly
 from mdcluster.handlers.clone_monitor import clone_waits, clone_warnings, log_clones
 from mdcluster.handlers.dispatcher import Dispatcher, Reloader
 from mdcluster.handlers.fence_drill import FenceDrill
@@ -131,8 +132,19 @@ class Frontend:
             live.settings.mdstat.bind,
             has_error_gates=live.settings.driver.kind == "kernel",
         )
+        auto_assembly = AutoAssembly(
+            runtime.remote_calls,
+            view,
+            lambda: [line.name for line in live.snapshot().cluster_file.nodes],
+            lambda: disks.paths,
+        )
         builder = RequestBuilder(
-            disks, view, scope=scope, detector=disks.forks, sites=lambda: live.settings.sites
+            disks,
+            view,
+            scope=scope,
+            detector=disks.forks,
+            sites=lambda: live.settings.sites,
+            release_refusal=auto_assembly.release_refusal,
         )
         proposals = Proposals(access, builder, mdstat.show, snapshots, forks, lookout)
         shutdown = Shutdown(runtime.wait_exchange, view, driver, service.request_stop)

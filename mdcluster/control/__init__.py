@@ -21,7 +21,7 @@ __all__ = [
     "NoDaemonError", "NodeArgs", "NodeCounters", "NodeInfo", "NodePlan", "NodeRole", "Note",
     "OutcomeInfo", "PartitionInfo", "PowerStatus",
     "ProtocolError", "QuorumInfo", "RefusalCount", "RefusedError",
-    "RejoinArgs", "ReleaseArgs", "ReloadArgs", "ReplaceArgs", "Reply", "ReplyState",
+    "RejoinArgs", "ReleaseArgs", "ReloadArgs", "RenameArgs", "ReplaceArgs", "Reply", "ReplyState",
     "ResolveForkArgs", "Scope", "SectorRange", "ServiceFailure", "Setting", "Severity",
     "ShutdownArgs", "SiteInfo", "SnapshotInfo", "SplitArgs", "StartResult", "StopArgs",
     "StorageTestArgs", "SyncActionName", "SyncBudgetArgs", "SyncBudgetInfo", "SyncInfo",

@@ -33,6 +33,7 @@ class Verb(StrEnum):
     CREATE = "create"
     ADOPT = "adopt"
     RELEASE = "release"
+    RENAME = "rename"
     ASSEMBLE = "assemble"
     STOP = "stop"
     ACTIVATE = "activate"
@@ -169,6 +170,7 @@ class AdoptArgs(NamedTuple):
     force: bool = False  # True accepts members of a defunct cluster.
     clone: bool = False  # True makes a new array `name` of storage snapshots of cluster members.
     protected_cache: tuple[str, ...] = ()  # the devices whose write cache survives a power cut
+    exclusive: bool | None = None  # None keeps the mode; a plain array counts as exclusive.
 
 
 class ReleaseArgs(NamedTuple):
@@ -178,6 +180,15 @@ class ReleaseArgs(NamedTuple):
     array: str
     force: bool = False
     accept_risk: tuple[str, ...] = ()  # the array, if plain md may return wrong data
+
+
+class RenameArgs(NamedTuple):
+    """Gives a stopped array another name."""
+
+    proposal: str  # a unique ID for this request
+    array: str
+    name: str
+    set_name: str = ""  # the name for the superblocks, if not `name`
 
 
 class Scope(StrEnum):
@@ -421,6 +432,7 @@ ChangeArgs = (
     CreateArgs
     | AdoptArgs
     | ReleaseArgs
+    | RenameArgs
     | AssembleArgs
     | StopArgs
     | ActivateArgs
@@ -470,6 +482,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.CREATE: CreateArgs,
     Verb.ADOPT: AdoptArgs,
     Verb.RELEASE: ReleaseArgs,
+    Verb.RENAME: RenameArgs,
     Verb.ASSEMBLE: AssembleArgs,
     Verb.STOP: StopArgs,
     Verb.ACTIVATE: ActivateArgs,

@@ -1,15 +1,25 @@
 """The changes for exclusive arrays, which run on one node at a time. This module does no I/O."""
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from mdcluster.control.verbs import ActivateArgs, ExclusiveArgs, Verb
 from mdcluster.core.model.array import ArrayState
-from mdcluster.core.model.changes import CreateArray, SetExclusive, StartArray, StopArray
+from mdcluster.core.model.changes import (
+    AdoptArray,
+    CreateArray,
+    SetExclusive,
+    StartArray,
+    StopArray,
+)
+from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.rules.adoption import stays_shared, with_owner
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
+from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.names import find_array
 from mdcluster.status.views import array_states, node_names
@@ -50,6 +60,28 @@ def with_local_owner(requests: Changes, view: NodeView) -> Changes:
     assert isinstance(last.change, CreateArray)
     owner = _require_voter(view, "create an exclusive array")
     return (*first, replace(last, change=replace(last.change, owner=owner)))
+
+
+def with_adopted_mode(
+    request: ChangeRequest, exclusive: bool | None, scans: Iterable[DeviceScan], view: NodeView
+) -> ChangeRequest:
+    """Give an adopted array the mode that the user has chosen, or else the one that it had.
+
+    `scans` are the members, each with its last commit if it has one.
+    """
+    change = request.change
+    assert isinstance(change, AdoptArray)
+    guarded = (seen for seen in scans if seen.superblock and seen.superblock.has_guard_bit)
+    commits = (seen.last_commit for seen in guarded if seen.last_commit)
+    if exclusive is False or (exclusive is None and stays_shared(change, commits)):
+        return request
+    name, owner = change.state.name, _require_voter(view, "adopt an exclusive array")
+    note = Hint(
+        f"{name} is exclusive, and runs only on {view.name}; only if it holds a cluster file "
+        "system or the like, run ",
+        mdcadm("--shared", name).then("--assemble", name),
+    )
+    return replace(request, change=with_owner(change, owner), warning="" if exclusive else note)
 
 
 def _require_voter(view: NodeView, action: str) -> NodeId:

@@ -33,6 +33,8 @@ def import_clone(
     """Build the changes. `scans` must have each disk's last commit."""
     if not args.name:
         raise RequestError("an imported clone needs a name")
+    if args.exclusive is not None:
+        raise RequestError("an imported clone is exclusive or shared as its original was")
     images = [_image_of(seen, array_states(view)) for seen in scans]
     plan = _accepted_plan(images, scans, force=args.force)
     old = plan.sources[0].state

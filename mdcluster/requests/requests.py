@@ -18,6 +18,7 @@ from mdcluster.core.model.changes import (
     ReAddMember,
     ReleaseArray,
     RemoveMember,
+    RenameArray,
 )
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import MEMBERS_MAX, DeviceId
@@ -42,7 +43,7 @@ from mdcluster.requests import build, snapshots, write_caches
 from mdcluster.requests.acceptance import is_accepted, require_acceptance
 from mdcluster.requests.change_request import ChangeRequest, Changes
 from mdcluster.requests.creation import create_or_replace
-from mdcluster.requests.exclusive import exclusive_change, with_local_owner
+from mdcluster.requests.exclusive import exclusive_change, with_adopted_mode, with_local_owner
 from mdcluster.requests.failover import (
     FAILOVER_VERBS,
     AnyFailoverArgs,
@@ -87,20 +88,6 @@ class DeviceScanner(Protocol):
         """Return the path of every member that is currently visible on this node."""
 
 
-def _sharing_warning(adopted: ArrayState, scans: Iterable[DeviceScan]) -> str:
-    """Warn if the members' last commits show an exclusive array, since an adopted one is shared."""
-    stored = (seen.last_commit.state for seen in scans if seen.last_commit)
-    if not any(
-        isinstance(x, ArrayState) and x.uuid == adopted.uuid and x.exclusive for x in stored
-    ):
-        return ""
-    return (
-        f"{adopted.name} was exclusive, but an adopted array is shared by all nodes, and mounting "
-        "ext4 or XFS on two of them destroys it; before you mount it, run "
-        f"{mdcadm('--exclusive', adopted.name)}"
-    )
-
-
 class RequestBuilder:
     """Builds the changes for one daemon's requests. `view` returns the core's current state."""
 
@@ -113,7 +100,9 @@ class RequestBuilder:
         scope: Scope,
         detector: ForkDetector,
         sites: Callable[[], SiteSettings],
+        release_refusal: Callable[[ArrayState], Awaitable[Refusal | None]],
     ) -> None:
+        self._release_refusal = release_refusal
         self._sites = sites
         self._detector = detector
         self.scope = scope
@@ -245,11 +234,20 @@ class RequestBuilder:
 
     async def _release(self, _verb: Verb, args: verbs.ReleaseArgs) -> Changes:
         state = find_array(self._array_states(), args.array)
-        for seen in (await self._devices.look(await self._visible_paths(state.writable))).values():
+        scans = (await self._devices.look(await self._visible_paths(state.writable))).values()
+        for seen in scans:
             if seen.other_cluster:
                 hint = outdated_array_hint(state.name)
                 raise RequestError(adopted_elsewhere_message(seen.path, seen.other_cluster, hint))
+        # udev and mdadm assemble only block devices.
+        are_files = scans and all(seen.identity and seen.identity[0] for seen in scans)
+        if not (state.released or are_files) and (refusal := await self._release_refusal(state)):
+            raise RequestError(refusal)
         return (build.release(args, self._array_states()),)
+
+    async def _rename(self, _verb: Verb, args: verbs.RenameArgs) -> Changes:
+        array = find_array(self._array_states(), args.array).uuid
+        return (ChangeRequest(RenameArray(array, array_name_of(args.name), args.set_name)),)
 
     async def _stop(self, verb: Verb, args: verbs.StopArgs) -> Changes:
         request = (build.forget if verb is Verb.FORGET else build.stop)(args, self._array_states())
@@ -369,7 +367,7 @@ class RequestBuilder:
         request = build.adopt(args, change, self._array_states())
         notes = [f"{path} {survivors.STAND_IN_WARNING}" for path in stand_in_paths(change, scans)]
         history = await self._devices.with_history({x.path: x for x in scans if x.header})
-        notes.append(_sharing_warning(change.state, history.values()))
+        request = with_adopted_mode(request, args.exclusive, history.values(), self._view())
         return (replace(request, warning="; ".join(filter(None, (request.warning, *notes)))),)
 
     async def _erase(self, _verb: Verb, args: verbs.EraseArgs) -> Changes:
@@ -506,6 +504,7 @@ class RequestBuilder:
         Verb.CREATE: _create,
         Verb.ADOPT: _adopt,
         Verb.RELEASE: _release,
+        Verb.RENAME: _rename,
         Verb.ASSEMBLE: _assemble,
         Verb.STOP: _stop,
         Verb.FORGET: _stop,

@@ -121,6 +121,8 @@ MARK_MEMBER: Final = RemoteCall(
 )
 MEMBER_ERROR: Final = RemoteCall("member_error", _WORD, FINDING)
 """The latest error that the node has seen on the member with this UUID."""
+MAY_ASSEMBLE: Final = RemoteCall("may_assemble", _WORD, FLAG)
+"""Whether mdadm on the node could assemble the array with this UUID by itself, after a release."""
 
 # --- the forecast ------------------------------------------------------------------------------
 

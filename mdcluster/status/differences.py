@@ -200,6 +200,7 @@ def _array_differences(
     for what, value_of in properties.items():
         yield from _property_difference(what, value_of, before, after)
     if before is not None:
+        yield from _property_difference("name", lambda s: s.set_name or s.name, before, after)
         yield from unfinished.differences(before, after)
         yield from _property_difference("crash repair", _crash_repair_text, before, after)
         yield from _property_difference(

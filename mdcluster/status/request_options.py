@@ -8,6 +8,7 @@ from mdcluster.control.verbs import (
     ChangeArgs,
     CreateArgs,
     ManageArgs,
+    RenameArgs,
     Scope,
     SyncSpeedArgs,
     Verb,
@@ -40,6 +41,9 @@ def request_options(verb: Verb, args: ChangeArgs) -> str:
         words = ["--import-clone"]
     if isinstance(args, ActionArgs) and (args.until_s or args.resume):
         return "--scheduled-check"
+    if isinstance(args, RenameArgs):
+        in_superblocks = f" --name={args.set_name}" if args.set_name else ""
+        return f"--assemble {args.name} --update=name{in_superblocks}"
     for field in args._fields:
         value = getattr(args, field)
         if field in _UNLISTED_FIELDS or (field == "name" and isinstance(args, CreateArgs)):
@@ -73,6 +77,8 @@ def _field_words(field: str, value: Any) -> Iterator[str]:
             yield from (option, *value)
         case "scope":
             yield "--local" if value is Scope.NODE else "--all-nodes"
+        case "exclusive":
+            yield option if value else "--shared"
         case "size_max":
             yield "--size=max"
         case "parallel":

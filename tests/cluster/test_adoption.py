@@ -57,7 +57,7 @@ def test_adopt_and_release_keep_the_data(tmp_path: Path) -> None:
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         array = filled_plain_array(cluster)
-        said = assert_succeeded(mdcadm(cluster, "b", "--adopt", *array.paths))
+        said = assert_succeeded(mdcadm(cluster, "b", "--adopt", "--shared", *array.paths))
         assert "/dev/md/data has been started with 2 drives." in said
         cluster.until_running("data", NAMES)
         for node in NAMES:
@@ -97,9 +97,22 @@ def test_adopt_and_release_keep_the_data(tmp_path: Path) -> None:
             assert "State : clean" in text and "correct" in text
 
         # The same cluster can adopt the array again in the same term, under another name.
-        assert_succeeded(mdcadm(cluster, "a", "--adopt", "--name=again", *array.paths))
+        said = assert_succeeded(mdcadm(cluster, "a", "--adopt", "--name=again", *array.paths))
         assert superblock(images[0]).events <= cluster.detail("again").events
-        assert_succeeded(mdcadm(cluster, "a", "--release", "again"))
+        assert "again is exclusive, and runs only on a" in said
+        assert (cluster.detail("again").exclusive, cluster.detail("again").running) == (
+            True,
+            ("a",),
+        )
+
+        rename = "--assemble", "/dev/md/data", "--update=name", *array.paths
+        assert "while it is started" in mdcadm(cluster, "b", *rename).stderr
+        assert_succeeded(mdcadm(cluster, "a", "--deactivate", "again"))
+        assert "rename /dev/md/again to" in mdcadm(cluster, "b", *rename, "--dry-run").stdout
+        assert "/dev/md/data has been started" in assert_succeeded(mdcadm(cluster, "b", *rename))
+        assert read_start(cluster, "b", len(INITIAL_DATA)) == INITIAL_DATA
+        assert {(x.set_name, x.has_guard_bit) for x in map(superblock, images)} == {("data", True)}
+        cluster.until(released, "the client that has gone is seen to be gone")
         assert_identical(images)
 
 
@@ -123,7 +136,7 @@ def test_a_new_cluster_adopts_an_array_that_the_old_one_released(tmp_path: Path)
             daemon.stop()
             daemon.state_dir.rename(daemon.base / "state of the former version")
         cluster.start_all()
-        assert_succeeded(mdcadm(cluster, "b", "--adopt", *map(str, images)))
+        assert_succeeded(mdcadm(cluster, "b", "--adopt", "--shared", *map(str, images)))
         cluster.until_running("data", NAMES)
         assert not cluster.detail("data").sync
         verify_everywhere(cluster.sockets("data"), load.blocks)
@@ -135,7 +148,10 @@ def test_the_writer_dies_during_adopt_and_release(tmp_path: Path) -> None:
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         array = filled_plain_array(cluster)
-        for words, name in (("--adopt", *array.paths), "data"), (("--release", "data"), ""):
+        for words, name in (
+            (("--adopt", "--shared", *array.paths), "data"),
+            (("--release", "data"), ""),
+        ):
             writer = cluster.writer()
             other = next(node for node in NAMES if node != writer.name)
             cluster.traced(writer.name).arm_freeze("superblock")
@@ -240,7 +256,7 @@ def test_a_late_commit_starts_no_disk_that_has_lost_its_nonce(tmp_path, verb, lo
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         paths = filled_plain_array(cluster).paths
-        words = (verb, *paths)
+        words = (verb, "--shared", *paths)
         if verb == "--create":
             words = (verb, "data", "-l1", "-n2", "--run", "--assume-clean", *paths)
         before = {Path(path): Path(path).read_bytes() for path in paths[:lost_count]}
@@ -304,7 +320,7 @@ def test_a_disk_from_before_the_release_is_no_fork(tmp_path: Path) -> None:
         mdcadm(cluster, "a", "--wait", "data")
         assert_succeeded(mdcadm(cluster, "a", "--grow", "data", "--raid-devices=2"))
         assert_succeeded(mdcadm(cluster, "a", "--release", "data"))
-        assert_succeeded(mdcadm(cluster, "a", "--adopt", kept, back))
+        assert_succeeded(mdcadm(cluster, "a", "--adopt", "--shared", kept, back))
         cluster.until_running("data", NAMES)
         refusal = mdcadm(cluster, "a", "/dev/md/data", "--add", old).stderr
         assert "is forked" not in refusal + mdcadm(cluster, "a", "--why").stdout

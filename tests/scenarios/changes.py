@@ -5,6 +5,7 @@ from dataclasses import replace
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
+from mdcluster.core.rules.adoption import with_owner
 from mdcluster.core.rules.creation import create as create_state
 from mdcluster.core.rules.forks import state_of_half
 from tests.scenarios.formatting import SECTORS_PER_MIB
@@ -42,13 +43,13 @@ class Changes:
         )
 
     def change_adopt(self, array: str, *devices: str) -> changes.Change:
-        """`adopt r0 d1 d2 [events=1.8] [name=r1] [slots=8]` adopts a clean, plain md RAID1."""
+        """`adopt r0 d1 d2 [events=1.8] [name=r1] [slots=8] [owner=b]` adopts a plain RAID1."""
         names = [d for d in devices if "=" not in d]
         options = dict(d.split("=") for d in devices if "=" in d)
         term, _, seq = options.get("events", "0.20").partition(".")
         create = self.change_create(array, *names, "clean")
         assert isinstance(create, changes.CreateArray)
-        return changes.AdoptArray(
+        change = changes.AdoptArray(
             array=create.array,
             state=replace(
                 create_state(create),
@@ -58,6 +59,7 @@ class Changes:
             paths=tuple(new.path for new in create.members),
             events=CommitVersion(int(term), int(seq)).events,
         )
+        return with_owner(change, self._host(options["owner"]).node if "owner" in options else None)
 
     def change_keep_half(self, array, *devices):
         """`keep-half r0 d1` keeps this half of a fork, with the commit stored on its first disk."""
@@ -74,6 +76,9 @@ class Changes:
 
     def change_release(self, array: str) -> changes.Change:
         return changes.ReleaseArray(ArrayId(array))
+
+    def change_rename(self, array: str, name: str) -> changes.Change:
+        return changes.RenameArray(ArrayId(array), name)
 
     def change_assemble(self, array: str, *options: str) -> changes.Change:
         readonly = "readonly" in options

@@ -73,6 +73,7 @@ COMMAND_MINIMUMS = {
     "CreateArray": 1.0,
     "AdoptArray": 0.01,
     "ReleaseArray": 0.03,
+    "RenameArray": 0.02,
     "StartArray": 0.2,
     "StartArray --run": 0.05,
     "StartArray --force": 0.05,

@@ -30,6 +30,7 @@ _WORKLOAD_ACTIONS = (
     "readmit_voters",
     "create_another",
     "release_or_adopt",
+    "rename",
 )
 VERBS = {
     **{name: _call(f"world.workload.{name}") for name in _WORKLOAD_ACTIONS},

@@ -28,6 +28,7 @@ from mdcluster.core.model.changes import (
     ReAddMember,
     ReleaseArray,
     RemoveMember,
+    RenameArray,
     ReplaceMember,
     SetBitmap,
     SetPaused,
@@ -42,6 +43,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion, DeviceId, Incarnation
 from mdcluster.core.model.reasons import Code
+from mdcluster.core.rules.adoption import with_owner
 from mdcluster.core.rules.geometry import NEAR_LAYOUT_BASE
 from mdcluster.core.rules.sync.unowned import reported_state
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, SIZE_SECTORS, Disk
@@ -573,7 +575,17 @@ class Workload:
         paths = tuple(here[m.device].path for m in members)
         self.world.event_counts["admin_adopt"] += 1
         events = max(disk.events for disk in disks)
-        self.submit_command(AdoptArray(uuid, state, paths, events))
+        owners = [host.node for host in self.world.hosts if host.up and not host.spectator]
+        owner = self.world.rng.choice(owners) if owners and self.world.rng.random() < 0.3 else None
+        self.submit_command(with_owner(AdoptArray(uuid, state, paths, events), owner))
+
+    def rename(self) -> None:
+        """Stop an array, and rename it. There are few names, so that arrays compete for them."""
+        if (state := self.array()) is None:
+            return
+        if state.active:
+            self.submit_command(StopArray(state.uuid))
+        self.submit_command(RenameArray(state.uuid, f"renamed{self.world.rng.randrange(2)}"))
 
     def start_or_cancel_scrub(self) -> None:
         """Start a check or a repair, or cancel the current one."""

@@ -82,6 +82,7 @@ SCRIPT = """
 1 r --add images/D
 0 --adopt images/D
 0 --stop /dev/md/s
+1 --assemble s --update=name --name=r
 1 --forget s
 1 --import-clone --name=clone images/F
 0 --test-storage --dry-run images/F

@@ -61,7 +61,10 @@ def test_adopt_and_release(lab: Lab) -> None:
         contents = checksum(node)
         stop_native(node)
         mdcadm(node, f"--adopt --name=again {MEMBER_PATHS}")
-        mdcadm(node, "--release again")
+        mdcadm(node, "--stop again")
+        mdcadm(node, f"--assemble /dev/md/renamed --update=name {MEMBER_PATHS}")
+        assert mdstat_arrays(node) == ["md_renamed"]
+        mdcadm(node, "--release renamed")
         stop_native(node)
         assert_plain_array_intact(node, contents)
         stop_native(node)

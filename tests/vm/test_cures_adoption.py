@@ -36,7 +36,7 @@ def test_udev_has_assembled_the_plain_members(lab, plain):
     contents = native_array(node)
     cluster.command = ("python", "-c", STALLING_DAEMON, *plain)
     cluster.start_all()
-    node.spawn("adopt", f"mdcadm --adopt {MEMBER_PATHS}")
+    node.spawn("adopt", f"mdcadm --adopt --shared {MEMBER_PATHS}")
     cluster.until(lambda: node.run("test -e /run/stalled", check=False).ok, "it writes")
     cluster.until(
         lambda: "d1" in plain or superblock(lab.image("d1")).has_guard_bit, "d1 is adopted"
@@ -61,7 +61,7 @@ def test_udev_has_assembled_the_plain_members(lab, plain):
             cluster.until(lambda: "md_data : active" in cluster.mdstat("node1"), "it starts")
         node.run(f"mdadm --stop {native}")
         if "d1" in plain:
-            for words in ("--stop data", "--forget data", f"--adopt {MEMBER_PATHS}"):
+            for words in ("--stop data", "--forget data", f"--adopt --shared {MEMBER_PATHS}"):
                 mdcadm(node, words)
         else:
             cluster.until(lambda: "faulty" in cluster.members().values(), "it is out", 40)

@@ -9,6 +9,7 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from tests.cluster.support.images import assert_identical
+from tests.vm.cluster.adoption import ignore_array
 from tests.vm.cluster.harness import SLOW_RESYNC
 from tests.vm.cluster.proof import Proof
 from tests.vm.cluster.raw_disks import write_counts
@@ -122,6 +123,9 @@ def test_release_and_adopt_again(proof: Proof) -> None:
         load.progress()
     assert proof.verify(load)
     ours = _reports(guest, "mdcadm", "data")
+    refused = guest.run("mdcadm --release /dev/md/data", check=False, timeout_s=60)
+    assert "ARRAY <ignore> UUID=" in refused.err
+    ignore_array(cluster)
     guest.run("mdcadm --release /dev/md/data", timeout_s=60)
     guest.run("mdadm -A /dev/md/plain /dev/mapper/d1 /dev/mapper/d2")
     for option, lines in _reports(guest, "mdadm", "plain").items():
@@ -131,7 +135,7 @@ def test_release_and_adopt_again(proof: Proof) -> None:
     guest.run("mdadm --stop /dev/md/plain")
     assert_identical([cluster.image("d1"), cluster.image("d2")])
 
-    guest.run("mdcadm --adopt /dev/mapper/d1 /dev/mapper/d2", timeout_s=60)
+    guest.run("mdcadm --adopt --shared /dev/mapper/d1 /dev/mapper/d2", timeout_s=60)
     cluster.until_running("data", *proof.names)
     assert cluster.detail().sync is None
     assert proof.verify(load)

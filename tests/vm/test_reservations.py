@@ -10,6 +10,7 @@ import pytest
 from mdcluster.control.verbs import ReleaseArgs, Verb
 from tests.blocks import scattered_blocks
 from tests.cluster.support.images import data_area, superblock
+from tests.vm.cluster.adoption import ignore_array
 from tests.vm.cluster.caches import set_cache
 from tests.vm.cluster.harness import TIMEOUT_S
 from tests.vm.cluster.iscsi import CONFIG, IscsiCluster
@@ -55,6 +56,17 @@ def assert_locked_out(lab: Lab, name: str) -> None:
         assert "Invalid exchange" in lab[name].run(write, check=False).err  # EBADE
     read = "dd if=/dev/md/data of=/dev/null count=1 iflag=direct"
     assert not lab[name].run(read, timeout_s=10, check=False).ok
+
+
+def return_and_release(lab: Lab, cluster: IscsiCluster, node: str, absent: str) -> None:
+    """Bring the node `absent` back, since a release needs every node, and release on `node`."""
+    lab[absent].boot()
+    cluster.log_in(lab[absent])
+    cluster.start(absent)
+    cluster.until_running("data", node, absent)
+    cluster.until_in_sync()
+    ignore_array(cluster)
+    cluster.client(node).call(Verb.RELEASE, ReleaseArgs(cluster.new_proposal_id(), "data"))
 
 
 @pytest.mark.kernel_logs("soft lockup")  # The test freezes a guest for 20 s or more.
@@ -114,7 +126,7 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
     assert unchanged, "a late write has landed"
 
     cluster.power_cut(second)
-    cluster.client(first).call(Verb.RELEASE, ReleaseArgs(cluster.new_proposal_id(), "data"))
+    return_and_release(lab, cluster, first, second)
     cluster.until(lambda: not any(map(cluster.registered, MEMBERS)), "keys are cleared", FENCE_S)
     assert not any(map(cluster.is_reserved, MEMBERS))
 

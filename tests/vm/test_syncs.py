@@ -6,6 +6,7 @@ import time
 import pytest
 
 from tests.cluster.support.images import superblock
+from tests.vm.cluster.adoption import ignore_array
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk
 
@@ -72,6 +73,7 @@ def test_a_repair_undoes_the_damage_on_the_first_member(cluster, options, disks,
     saved = "find /var/lib/mdcluster/ -path '*/overwritten/*'"
     take = f"for f in $({saved}); do grep -ao oops $f; rm $f; done"
     assert "".join(run(cluster, take, name) for name in cluster.daemons).count("oops") >= 2
+    ignore_array(cluster)
     run(cluster, f"mdcadm --release data && for d in {paths}; do mdcadm --zero-superblock $d; done")
 
 
@@ -99,6 +101,7 @@ def test_a_check_and_a_repair_continue_after_a_pause_a_recovery_and_a_stop(clust
         assert action.startswith(detail.last_check.kind) and detail.mismatched_sectors
         assert [one.start_sectors for one in detail.mismatches] == listed
     assert scrub(cluster, "--action=check") == [] and run(cluster, SUM) == before
+    ignore_array(cluster)
     run(cluster, f"mdcadm --release data && for d in {paths}; do mdcadm --zero-superblock $d; done")
 
 

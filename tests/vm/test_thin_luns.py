@@ -6,6 +6,7 @@ A sync that read 10 TiB would outlast the harness's time limit by hours.
 import pytest
 
 from mdcluster.control.verbs import Verb
+from tests.vm.cluster.adoption import ignore_array
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.iscsi import IQN
 
@@ -77,6 +78,7 @@ def started(booted_lab):
 def cluster(started, lab):
     yield started
     print(started.logs(25))
+    ignore_array(started)
     run(started, "mdcadm --sync-speed=max; mdcadm --release --force --accept-risk=data data")
     lab.guests[-1].run("for n in 1 2 3; do fallocate --punch-hole --length 10T /tmp/d$n; done")
 

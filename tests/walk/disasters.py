@@ -1,4 +1,4 @@
-"""Fixed command sequences of the walk: a shutdown, a failover, a fork and a forced start.
+"""Fixed command sequences of the walk: a shutdown, a rename, a failover, a fork, a forced start.
 
 Only the last two discard writes and roll the model back. The cluster must settle before and after.
 """
@@ -16,7 +16,7 @@ from tests.walk.admin import DONE, REFUSED
 from tests.walk.report import Violation
 from tests.walk.settle import TRY_AGAIN, has_leases, heal_arrays, until
 
-VERBS = {Verb.RESOLVE_FORK, Verb.SHUTDOWN, *failover.VERBS}
+VERBS = {Verb.RENAME, Verb.RESOLVE_FORK, Verb.SHUTDOWN, *failover.VERBS}
 """The verbs that only this module issues. They have no move in `moves.py`."""
 
 
@@ -36,6 +36,24 @@ def shutdown(walk, rng):
         nodes.await_exit(name)
     for array in walk.arrays:
         array.quiet = False
+
+
+def rename(walk, rng):
+    """Rename an array and rename it back, since the model knows it by its name."""
+    array = rng.choice(walk.arrays)
+    walk.report.log(f"--- rename of {array.name}")
+    heal_arrays(walk, rng)
+    _quiesce(walk, array)
+    _retry_until_done(walk, array, Verb.STOP)
+    uuid = _detail(walk, array).uuid
+    for name in ("renamed", array.name):
+        args = {"array": uuid, "name": name}
+        until(
+            walk,
+            f"it is named {name}",
+            lambda args=args: walk.issue("a", Verb.RENAME, args).outcome == DONE,
+        )
+    array.quiet = False
 
 
 def fail_over(walk, rng):

@@ -102,6 +102,10 @@ class Walk(ExitStack):
         if rng.random() < 0.15 or not self.report.counts["shutdown done"]:
             disasters.shutdown(self, rng)
             settle(self, rng)
+        rename_rng = self._rng(self._epochs, "rename")
+        if rename_rng.random() < 0.15 or not self.report.counts["rename done"]:
+            disasters.rename(self, rename_rng)
+            settle(self, rename_rng)
         scrub_rng = self._rng(self._epochs, "scrub")
         is_due = scrub_rng.random() < 0.5 or not self.report.counts["interrupted scrubs"]
         if is_due and not enough():

@@ -60,6 +60,9 @@ def _check_supported(command: Command) -> None:
         why = OPTIONS[name].refusal(mode) if name in OPTIONS else None
         if why:
             raise UsageError(f"--{name} is not supported for cluster arrays: {why}", REFUSED_EXIT)
+    if command.options.get("update", "name") != "name":
+        why_not = OPTIONS["update"].note
+        raise UsageError(f"--update is not supported for cluster arrays: {why_not}", REFUSED_EXIT)
 
 
 def _check_fix(command: Command) -> None:
@@ -182,6 +185,8 @@ def _check_what_if(command: Command, action: str) -> None:
 
 def _check_adoption(command: Command, action: str) -> None:
     _refuse_duplicates(command.devices)
+    if command.has("exclusive") and command.has("shared"):
+        raise UsageError("--exclusive and --shared contradict each other: give one of them")
     if command.has("name"):
         values.check_new_name(command.options["name"])
     elif action == "import-clone":
@@ -310,6 +315,10 @@ def _check_assemble(command: Command) -> None:
     for name, check in (("uuid", values.uuid), ("metadata", values.parse_metadata_version)):
         if name in given:
             check(given[name])
+    if command.has("update"):
+        if command.has("scan"):
+            raise UsageError("--update=name renames one array: leave out --scan")
+        values.check_new_name(values.without_host(given.get("name", command.array)))
     if command.has("no-degraded") and not command.has("scan"):
         raise UsageError("--no-degraded not meaningful without a --scan assembly.", 1)
     if command.has("no-degraded") and command.has("run"):

@@ -78,6 +78,8 @@ _UNCOMBINABLE_ACTIONS: Final = (
     "failover-move",
     "migrate-guest",
 )
+_ADOPTION_MODES: Final = ("exclusive", "shared")
+"""Actions that are options of `--adopt` too."""
 _DROPPABLE_ACTIONS: Final = {"detail", "query", "wait", "wait-clean"}
 """Actions that are dropped if no device follows them. mdadm drops any such action, and Pacemaker's
 Raid1 agent relies on that when it runs `--stop ARRAY --wait-clean -W`."""
@@ -176,7 +178,7 @@ class _Parser:
         if option.kind is not OptionKind.ANY:
             self._set_mode(option, value, shown)
         is_action = option.kind in (*_MISC_KINDS, OptionKind.MEMBER) and option.name != "with"
-        if is_action and self.mode in (CliMode.MISC, CliMode.MANAGE):
+        if is_action and self.mode in (CliMode.MISC, CliMode.MANAGE) and self.verb != "adopt":
             self.verb = option.name
         if option.name in ("write-mostly", "readwrite") and self.mode is not CliMode.MISC:
             self.write_mostly = option.name == "write-mostly"
@@ -213,6 +215,12 @@ class _Parser:
     def _set_misc_action(self, option: Option, value: str) -> None:
         """Set the action for the devices that follow, replacing a `--query` that has no device."""
         before, pending = self.action, self.pending_action
+        if before == "adopt" and option.name in _ADOPTION_MODES:
+            self._record_option(option, value)
+            return
+        if option.name == "adopt" and pending in _ADOPTION_MODES and not self.steps:
+            self._record_option(OPTIONS[pending], value)
+            before = pending = ""
         if pending == "query" or {pending, option.name} <= _DROPPABLE_ACTIONS:
             before = pending = ""
         if pending not in ("", option.name) and option.kind is OptionKind.ACTION:

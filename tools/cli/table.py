@@ -138,10 +138,11 @@ _CLUSTER_CHANGE_OPTIONS: Final = (
         note="it needs --name, and gives the array and the devices new UUIDs"),
     _own_action("release", "convert a cluster array back to a plain md array"),
     _own_action("forget", "drop a snapshot, or a stopped array whose disks are lost"),
-    _misc_by_default("exclusive", "let only one node at a time run an array; also with --create",
+    _misc_by_default("exclusive", "let only one node at a time run an array; also with --create "
+        "and --adopt",
         modes=(*_CREATE, *_MISC), support=_OWN,
         note="the array keeps running on this node and stops on all others"),
-    _own_action("shared", "undo --exclusive",
+    _own_action("shared", "undo --exclusive; with --adopt: start the array on all nodes",
         note="--assemble then starts the array on the other nodes"),
     _own_action("activate", "start an exclusive array on this node",
         note="it is refused while another node has the array, and waits if that node is dead"),
@@ -434,8 +435,10 @@ _SELECTION_OPTIONS: Final = (
         note="with --create or --add it overwrites a disk that holds other data, but never a "
         "member of another array of the cluster"),
     Option("update", "change a field of the superblocks", "FIELD", letter="U",
-        modes=(*_ASSEMBLE, *_MISC, *_MANAGE), support=_REFUSED,
-        note="superblocks reflect committed cluster state and cannot be edited directly"),
+        modes=(*_ASSEMBLE, *_MISC, *_MANAGE), support=_DIFFERS,
+        note="only --update=name, which renames a stopped array; the other fields reflect "
+        "committed cluster state",
+        refused_in=dict.fromkeys((*_MISC, *_MANAGE), "only --assemble --update=name works")),
     Option("no-degraded", "do not start arrays with missing members",
         modes=(*_ASSEMBLE, *_INCREMENTAL), support=_IGNORED,
         note="an array that was degraded starts anyway; losing a further member needs --run"),

@@ -48,8 +48,10 @@ VERB_HELP: Final = {
         "--create /dev/md/fast -l10 -n4 /dev/sdb /dev/sdc /dev/sdd /dev/sde",
         "--create /dev/md/half -l1 -n2 /dev/sdb missing", options="homehost"),
     "assemble": _change("--assemble ARRAY [options] [DEVICE...] | --assemble --scan",
-        "--assemble /dev/md/data", "--assemble --scan", options="local all-nodes",
-        text="A snapshot starts on this node only. --scan skips exclusive arrays."),
+        "--assemble /dev/md/data", "--assemble --scan",
+        "--assemble /dev/md/data --update=name --name=archive", options="local all-nodes",
+        text="A snapshot starts on this node only. --scan skips exclusive arrays. --update=name "
+        "first gives the stopped array the name in --name, or else the name ARRAY."),
     "build": _report("--build DEVICE --level=LEVEL --raid-devices=N DEVICE...",
         "--build /dev/md9 --level=1 --raid-devices=2 /dev/sdb /dev/sdc"),
     "manage": _change("[--manage] ARRAY --fail|--remove|--add|--re-add|--replace DEVICE...",
@@ -149,14 +151,17 @@ VERB_HELP: Final = {
     "shutdown": _change("--shutdown", "--shutdown",
         text="It returns when they begin to stop. Keep the storage on until they have exited."),
     "adopt": _change("--adopt [options] DEVICE...", "--adopt /dev/sdb /dev/sdc",
-        options="name protected-cache force"),
+        options="name exclusive shared protected-cache force",
+        text="The array becomes exclusive, and runs on this node, unless it was shared under "
+        "md-cluster or mdcluster."),
     "import-clone": _change("--import-clone --name=NAME [options] DEVICE...",
         "--import-clone --name=monday /dev/sdd /dev/sde", options="name protected-cache force",
         text="The original may keep running. The snapshots must be writable on all nodes."),
     "release": _change("--release [--force] ARRAY...", "--release /dev/md/data",
         options="force accept-risk",
         text="A degraded array needs --force. One with unrepaired damage or unreadable sectors "
-        "needs --accept-risk."),
+        "needs --accept-risk. Every other node must be up, and its mdadm.conf must ignore the "
+        "array."),
     "forget": _change("--forget [--force] ARRAY...", "--forget /dev/md/data", options="force",
         text="--force drops a snapshot that a disconnected node has assembled."),
     "exclusive": _change("--exclusive ARRAY...", "--exclusive /dev/md/data"),

@@ -14,20 +14,23 @@ from itertools import islice
 
 from mdcluster.control.arrays import ArrayList, ArraySummary
 from mdcluster.control.client import Client, RefusedError
-from mdcluster.control.verbs import AssembleArgs, NoArgs, Scope, Verb
+from mdcluster.control.verbs import AssembleArgs, NoArgs, RenameArgs, Scope, Verb
 from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.host import mdadmconf
+from mdcluster.host.mdadmconf import ArrayLine
 from mdcluster.tools import queries
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.cli.options import CliMode
 from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id, started_text
-from mdcluster.tools.mdadm import mdadmconf
-from mdcluster.tools.mdadm.mdadmconf import ArrayLine
 from mdcluster.tools.output import Output, array_path
 
 
 def assemble(runner: ChangeRunner) -> None:
     runner.check_home_cluster()
+    if runner.command.has("update"):
+        _rename_and_start(runner)
+        return
     if not runner.command.has("scan"):
         _check_name_matches_device(runner)
     selector = AssemblySelector(runner.command, runner.client, runner.output)
@@ -40,7 +43,42 @@ def start_degraded(runner: ChangeRunner, step: Step) -> None:
     _start(runner, step.device, (), run=True)
 
 
-def _start(runner: ChangeRunner, array: str, devices: tuple[str, ...], run: bool = False) -> None:
+def _rename_and_start(runner: ChangeRunner) -> None:
+    """Carry out `--update=name`. As in mdadm, the device's name is the default for `--name`."""
+    command, given = runner.command, runner.command.options
+    wanted = given.get("name", command.array)
+    name = values.without_host(wanted)
+    with runner.reporting_refusals(array=command.array):
+        old = queries.detail(runner.client, _array_to_rename(command))
+        set_name = values.superblock_name(wanted, given.get("homehost"), name)
+        reply = runner.send(Verb.RENAME, RenameArgs(new_proposal_id(), old.uuid, name, set_name))
+        change = f"{array_path(old.name)} to {array_path(name)}"
+        runner.report_done(Verb.RENAME, reply, f"renamed {change}", f"rename {change}", array=name)
+        scope = Scope.NODE if old.exclusive else None
+        _start(runner, old.name if runner.dry_run else name, command.daemon_paths, scope=scope)
+
+
+def _array_to_rename(command: Command) -> str:
+    """Return the UUID that `--uuid` and the listed devices agree on, or else the device's name."""
+    from mdcluster.metadata.scan import read_member  # noqa: PLC0415  slow to import
+
+    found = {values.uuid(command.options["uuid"])} if command.has("uuid") else set()
+    for path in command.daemon_paths:
+        if (superblock := read_member(path, with_rings=False).superblock) is None:
+            raise _assemble_refusal(f"{path} has no md superblock that can be read")
+        found.add(str(superblock.set_uuid))
+    if len(found) > 1:
+        raise _assemble_refusal("the devices and --uuid name several arrays; rename one at a time")
+    return found.pop() if found else command.array
+
+
+def _start(
+    runner: ChangeRunner,
+    array: str,
+    devices: tuple[str, ...],
+    run: bool = False,
+    scope: Scope | None = None,
+) -> None:
     command = runner.command
     args = AssembleArgs(
         new_proposal_id(),
@@ -50,7 +88,7 @@ def _start(runner: ChangeRunner, array: str, devices: tuple[str, ...], run: bool
         command.has("force"),
         run or command.has("run"),
         command.has("readonly") and command.mode is CliMode.ASSEMBLE,
-        scope=scope_of(command),
+        scope=scope or scope_of(command),
         run_after_wait=command.has("run-after-wait"),
     )
     reply = runner.send(Verb.ASSEMBLE, args)

@@ -70,6 +70,8 @@ def adopt(runner: ChangeRunner) -> None:
     name, devices = command.options.get("name"), " ".join(command.devices)
     args = AdoptArgs(new_proposal_id(), command.daemon_paths, name, command.has("force"))
     args = args._replace(protected_cache=command.paths_of("protected-cache"))
+    if command.has("exclusive") or command.has("shared"):
+        args = args._replace(exclusive=command.has("exclusive"))
     with runner.reporting_refusals(devices=devices):
         reply = runner.send(Verb.ADOPT, args)
         text = "adopted." if reply.data is None or runner.dry_run else started_text("", reply)

@@ -41,8 +41,8 @@ complete -c mdcadm -l adopt -d 'convert a stopped mdadm array; list all active m
 complete -c mdcadm -l import-clone -d 'start storage snapshots of members as a new array'
 complete -c mdcadm -l release -d 'convert a cluster array back to a plain md array'
 complete -c mdcadm -l forget -d 'drop a snapshot, or a stopped array whose disks are lost'
-complete -c mdcadm -l exclusive -d 'let only one node at a time run an array; also with --create'
-complete -c mdcadm -l shared -d 'undo --exclusive'
+complete -c mdcadm -l exclusive -d 'let only one node at a time run an array; also with --create and --adopt'
+complete -c mdcadm -l shared -d 'undo --exclusive; with --adopt - start the array on all nodes'
 complete -c mdcadm -l activate -d 'start an exclusive array on this node'
 complete -c mdcadm -l migrate -d 'with --activate - as a second node, for a live migration'
 complete -c mdcadm -l migrate-guest -d 'migrate a libvirt guest that has no failover to a node'
@@ -138,6 +138,7 @@ complete -c mdcadm -l scan -d 'act on all arrays of the cluster'
 complete -c mdcadm -l config -d 'configuration file, or a directory of *.conf files' -r
 complete -c mdcadm -l daemonise -d 'run in the background'
 complete -c mdcadm -l force -d 'override safety checks; data can be lost'
+complete -c mdcadm -l update -d 'change a field of the superblocks' -r
 complete -c mdcadm -l no-degraded -d 'do not start arrays with missing members'
 complete -c mdcadm -l auto -d 'create device nodes' -r
 complete -c mdcadm -l symlinks -d 'create links to device nodes' -r

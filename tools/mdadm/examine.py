@@ -111,7 +111,7 @@ def _skip_silently(device: scan.ScannedDevice, command: Command) -> bool:
 
 def _all_devices(config: str | None) -> list[str]:
     """List the devices to scan, with each DEVICE glob in reverse order (mdadm's conf_get_devs)."""
-    from mdcluster.tools.mdadm.mdadmconf import device_patterns  # noqa: PLC0415
+    from mdcluster.host.mdadmconf import device_patterns  # noqa: PLC0415
 
     words = device_patterns(config) or ["partitions"]
     paths: list[str] = []

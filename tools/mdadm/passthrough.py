@@ -22,7 +22,7 @@ from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.output import Output
 
 if TYPE_CHECKING:
-    from mdcluster.tools.mdadm.mdadmconf import ArrayLine
+    from mdcluster.host.mdadmconf import ArrayLine
 
 MDADM_ENV: Final = "MDCADM_MDADM"
 """Environment variable that overrides the mdadm executable, for tests or if it is not in PATH."""
@@ -187,7 +187,7 @@ def _starts_local_array(command: Command) -> bool:
 
 def _is_local_in_config(command: Command, known: frozenset[str]) -> bool:
     """Return whether mdadm.conf describes `command.array` as an array outside the cluster."""
-    from mdcluster.tools.mdadm.mdadmconf import ConfError, read_arrays  # noqa: PLC0415
+    from mdcluster.host.mdadmconf import ConfError, read_arrays  # noqa: PLC0415
 
     try:
         lines = read_arrays(command.options.get("config"))

@@ -17,10 +17,10 @@ from mdcluster.control.errors import ControlError
 from mdcluster.control.mdstat_text import mdstat
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.host import mdadmconf
 from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.live.stream import EventSubscription
-from mdcluster.tools.mdadm import mdadmconf
 from mdcluster.tools.monitor.alerts import Alert, AlertDetector, ClusterPoll, MonitorOptions, Outbox
 from mdcluster.tools.monitor.array_cache import ArrayCache
 from mdcluster.tools.monitor.courier import REPORT_INTERVAL_S, Courier

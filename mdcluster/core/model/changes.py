@@ -95,6 +95,16 @@ class ReleaseArray:
 
 
 @dataclass(frozen=True, slots=True)
+class RenameArray:
+    """Give a stopped array another name (--assemble --update=name)."""
+
+    SINCE: ClassVar[int] = 10
+    array: ArrayId
+    name: str
+    set_name: str = ""  # as in `ArrayState`
+
+
+@dataclass(frozen=True, slots=True)
 class StartArray:
     """Mark the array as started (--assemble). Each live node then runs it as soon as it can."""
 
@@ -660,6 +670,7 @@ ArrayChange = (
     CreateArray
     | AdoptArray
     | ReleaseArray
+    | RenameArray
     | StartArray
     | StopArray
     | SetExclusive

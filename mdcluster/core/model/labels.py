@@ -7,6 +7,7 @@ _CHANGE_LABELS: Final = {
     "CreateArray": "create the array",
     "AdoptArray": "adopt the array",
     "ReleaseArray": "convert the array to plain md",
+    "RenameArray": "rename the array",
     "StartArray": "start the array",
     "StopArray": "stop the array",
     "SetExclusive": "make the array exclusive or shared",

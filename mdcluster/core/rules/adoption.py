@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from mdcluster.core.model.array import SCRUB_KINDS, ArrayState, BitmapSlot, SyncKind
 from mdcluster.core.model.changes import AdoptArray, ArrayChange, ReleaseArray
+from mdcluster.core.model.cluster import ArrayEntry
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.ids import ARRAYS_MAX, Incarnation, NodeId
 from mdcluster.core.model.labels import sync_label
@@ -62,6 +63,24 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> Refusa
                     Code.CONFLICT, f"{name}: {path} is already a member of array {other.name}"
                 )
     return None
+
+
+def stays_shared(change: AdoptArray, commits: Iterable[ArrayEntry]) -> bool:
+    """Return whether several hosts have used the array, so that it may run on all nodes.
+
+    `commits` are the last commits on its members, if it comes from a cluster. Any other array may
+    hold a file system or volume group that a second host would corrupt.
+    """
+    own = (one for one in commits if one.key == change.array)
+    if last := max(own, key=lambda one: one.version, default=None):
+        return not (last.state.exclusive or last.state.released)  # A release forgets the mode.
+    return change.clustered
+
+
+def with_owner(change: AdoptArray, owner: NodeId | None) -> AdoptArray:
+    """Return the adoption as an exclusive array that `owner` activates, or as a shared one."""
+    state = replace(change.state, exclusive=bool(owner), started_on=(owner,) if owner else ())
+    return replace(change, state=state)
 
 
 def release_array(state: ArrayState, force: bool) -> ArrayState | Refusal:

@@ -58,6 +58,7 @@ from mdcluster.core.rules.hints import add_mirror_command, already_member_hint
 from mdcluster.core.rules.placement import mark_started_on, mark_stopped_on
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.protected_caches import set_protected_cache
+from mdcluster.core.rules.renaming import rename
 from mdcluster.core.rules.replacement import promote_replacement, replacement_for
 from mdcluster.core.rules.reshape import compact_roles, complete_resize, set_raid_disks, set_size
 from mdcluster.core.rules.statecheck import DEVICE_NUMBERS_MAX, SLOTS_MAX, validate
@@ -732,6 +733,7 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _ChangeContext], ArrayState | R
     changes.SetReadonly: _set_readonly,
     changes.SetPaused: _set_paused,
     changes.ReleaseArray: lambda state, _, context: release_array(state, context.force),
+    changes.RenameArray: lambda state, change, context: rename(state, change, context.others),
     changes.FailMember: _fail_member,
     changes.RemoveMember: _remove,
     changes.AddMember: _add,

@@ -113,6 +113,7 @@ def keep_other_half(
     return replace(
         half,
         name=state.name,
+        set_name=state.set_name,
         exclusive=state.exclusive,
         kept_stopped=state.kept_stopped,
         paused_since_s=state.paused_since_s,

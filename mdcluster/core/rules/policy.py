@@ -63,6 +63,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.CreateArray: Policy.NONE,
     changes.AdoptArray: Policy.WAITS_FOR_APPLY,
     changes.ReleaseArray: Policy.ALLOWED_IF_RELEASED,
+    changes.RenameArray: Policy.COMMIT_EVEN_IF_NOOP | Policy.WAITS_FOR_APPLY,
     changes.StartArray: Policy.COMMIT_EVEN_IF_NOOP,
     changes.StopArray: Policy.COMMIT_EVEN_IF_NOOP | Policy.SAVES_CHECKPOINT,
     changes.SetExclusive: Policy.COMMIT_EVEN_IF_NOOP | Policy.SAVES_CHECKPOINT,

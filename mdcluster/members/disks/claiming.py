@@ -11,6 +11,7 @@ from mdcluster.core.model.ids import (
     DeviceId,
 )
 from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.rules.adoption import with_owner
 from mdcluster.core.rules.copies.permits import Permit
 from mdcluster.core.rules.forks import resolves_fork
 from mdcluster.core.rules.protected_caches import with_protected_caches
@@ -91,7 +92,7 @@ class Claims:
         except MdclusterError as error:
             return round_refusal(str(error))
         declared = {member.device for member in adopt.members if member.protected_cache}
-        if with_protected_caches(found, declared) == adopt:
+        if with_protected_caches(found, declared) == with_owner(adopt, None):
             return None
         return round_refusal(
             f"{adopt.state.name}: its members have changed since they were read, or differ on "

@@ -11,9 +11,8 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.config.identity import StateLock, load_or_create_identity
 from mdcluster.config.settings import load_settings
 from mdcluster.errors import MdclusterError
-from mdcluster.host import files
+from mdcluster.host import files, mdadmconf
 from mdcluster.runtime.journal.store import Store
-from mdcluster.tools.mdadm import mdadmconf
 
 
 def test_no_more_is_read_than_was_asked_for(tmp_path: Path) -> None:

@@ -56,10 +56,13 @@ async def test_a_raid10_is_never_created_anew_around_one_wiped_member(tmp_path):
 
 
 @pytest.mark.parametrize("exclusive", [False, True])
-async def test_an_adoption_warns_if_the_array_was_exclusive(tmp_path, exclusive):
+async def test_an_array_of_a_lost_cluster_keeps_its_mode_unless_one_is_chosen(tmp_path, exclusive):
     host, state, path = await single_copy(tmp_path)
     host.set_entry(commit := kit.entry(replace(state, exclusive=exclusive), 3))
     await host.write_superblocks(commit)
     builder = request_builder(kit.Host(tmp_path, 1).members, view)
     (request,) = await builder.build_changes(Verb.ADOPT, AdoptArgs("p", (path,), "old", True))
-    assert request.warning.endswith("mdcadm --exclusive old") is exclusive
+    assert request.change.state.exclusive is exclusive
+    chosen = AdoptArgs("p", (path,), "old", True, exclusive=not exclusive)
+    (request,) = await builder.build_changes(Verb.ADOPT, chosen)
+    assert request.change.state.exclusive is not exclusive

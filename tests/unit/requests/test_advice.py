@@ -11,6 +11,7 @@ from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.foreign_writes import ForeignWriteKind
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.copies import overwritten
+from mdcluster.core.rules.copies.older import go_back_command
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.status.health import HealthAssessment
 from mdcluster.status.measurements import ArrayMeasurements, SuperblockProbe
@@ -40,8 +41,9 @@ def test_an_outage_without_an_older_copy_has_no_command(members):
 
 @pytest.mark.parametrize("exclusive", [False, True])
 def test_the_way_back_to_an_older_copy_keeps_an_array_exclusive(exclusive):
-    verbs = verbs_advised_in_an_outage(replace(fail(mirror(), 1), exclusive=exclusive))
-    assert verbs == ["--stop", "--forget", "--adopt", *["--exclusive"] * exclusive]
+    state = replace(fail(mirror(), 1), exclusive=exclusive)
+    assert verbs_advised_in_an_outage(state) == ["--stop", "--forget", "--adopt"]
+    assert ("--exclusive" in go_back_command(state).commands[-1]) is exclusive
 
 
 def test_an_overwritten_array_without_an_older_copy_is_not_adopted():

@@ -14,6 +14,7 @@ from mdcluster.control.client import Client
 from mdcluster.control.protocol import SOCKET_PATH, EventLine
 from mdcluster.control.verbs import CreateArgs, ReleaseArgs, Verb
 from tests.cluster.support.images import fill_with_noise
+from tests.vm.cluster.adoption import ignore_array
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster, WaitTimeoutError
 from tests.vm.lab import Disk, Guest, Lab
 
@@ -72,6 +73,7 @@ class BenchCluster(VmCluster):
     def release(self) -> None:
         """Wait until the array is in sync, then remove it from the cluster with --release."""
         self.until_in_sync()
+        ignore_array(self, ARRAY)
         args = ReleaseArgs(self.new_proposal_id(), ARRAY, force=True)
         self.client(self.writer()).call(Verb.RELEASE, args)
 

@@ -1,6 +1,6 @@
 """A guest with a plain mdadm mirror, for the tests of --adopt and --release."""
 
-from tests.vm.cluster.harness import TIMEOUT_S
+from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk, Guest
 
 LAB = {"nodes": 1, "disks": (Disk("d1", 64), Disk("d2", 64)), "udev": True}
@@ -10,6 +10,13 @@ MEMBER_PATHS = "/dev/mapper/d1 /dev/mapper/d2"
 def mdcadm(node: Guest, words: str, *, check: bool = True) -> str:
     ran = node.run(f"mdcadm {words}", check=check, timeout_s=TIMEOUT_S)
     return f"{ran.out}{ran.err}"
+
+
+def ignore_array(cluster: VmCluster, array: str = "data") -> None:
+    """Make mdadm on every guest ignore the array, as `--release` requires."""
+    line = f"ARRAY <ignore> UUID={cluster.detail(array).uuid}"
+    for guest in (guest for guest in cluster.lab.guests if guest.alive):
+        guest.run(f"mkdir -p /etc/mdadm && echo '{line}' >>/etc/mdadm/mdadm.conf")
 
 
 def active(node: Guest) -> bool:

@@ -8,6 +8,7 @@ from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import ReleaseArgs, Verb
 from tests.blocks import Block, scattered_blocks
 from tests.cluster.support.images import fill_with_noise
+from tests.vm.cluster.adoption import ignore_array
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.load import Load
 from tests.vm.lab import Lab, LabError
@@ -71,6 +72,7 @@ class Proof:
         if self._untouched and any_will_do and cluster.detail().sync is not None:
             return
         cluster.until_in_sync()
+        ignore_array(cluster, ARRAY)
         release = ReleaseArgs(cluster.new_proposal_id(), ARRAY, force=True)
         cluster.client(cluster.writer()).call(Verb.RELEASE, release)
         self._create_array(paused=paused, level=level, options=options)

@@ -41,7 +41,8 @@ def rescue(steps, best):
         goal = f"advice on how to go back to {best}"
         cure = rig.until(goal, lambda: _advice(rig), rig.detection_s)
     else:  # The cluster may not know this copy, so follow the manual.
-        cure = forget_command(detail.name).then("--adopt", "--force", DEVICE)
+        mode = "--exclusive" if steps.exclusive else "--shared"
+        cure = forget_command(detail.name).then("--adopt", "--force", mode, DEVICE)
     steps.model.accept_loss()
     for command in cure.commands:
         words = [str(best.path) if word == DEVICE else word for word in command]
@@ -57,8 +58,8 @@ def rescue(steps, best):
         if found != data[block] and not is_lost:
             raise Violation(f"best copy: block {block} of {best} has not come back")
     rig.report.count("rescues")
-    if steps.exclusive and "--exclusive" not in cure.commands[-1]:
-        steps.succeeds(Verb.EXCLUSIVE)
+    if steps.exclusive and not rig.detail().exclusive:
+        raise Violation("bad cure: an exclusive array has come back as a shared one")
     steps.rewrite(may_be_filler=True)
 
 

@@ -98,6 +98,11 @@ def _forgotten(rig, node, args):
     return rig.detail() is None if args["array"] == rig.name else not rig.detail().snapshot
 
 
+def _renamed(rig, node, args):
+    found = rig.admin.query(node, Verb.DETAIL, ArrayArgs(args["name"]), ArrayDetail)
+    return isinstance(found, ArrayDetail) and found.name == args["name"]
+
+
 def _shut_down(rig, node, args):
     return rig.within(10, lambda: not any(rig.nodes[one].alive for one in rig.nodes.started), False)
 
@@ -131,6 +136,7 @@ POSTCONDITIONS = {
     Verb.REJOIN: _everywhere(lambda detail, args: not detail.snapshot),
     Verb.FORGET: _forgotten,
     Verb.RELEASE: lambda rig, node, args: rig.detail() is None,
+    Verb.RENAME: _renamed,
     Verb.PAUSE: _everywhere(lambda detail, args: detail.paused_s),
     Verb.RESUME: _everywhere(lambda detail, args: not detail.paused_s),
     Verb.SHUTDOWN: _shut_down,

@@ -557,10 +557,9 @@ class Steps:
             self.rng.choice(rig.nodes.awake),
             Verb.ADOPT,
             devices=tuple(str(d.path) for d in in_sync),
+            exclusive=self.exclusive,
         ):
             return self.start_anew()
-        if self.exclusive:
-            self.succeeds(Verb.EXCLUSIVE)
         return self.rewrite(listed, may_be_filler=True)
 
     def overwrite_released_disks(self, command):

@@ -104,6 +104,7 @@ class GuestNodes(Nodes):
         host.guest.run(f"chmod +x {self.base}/service")
         host.call(inside.write_file, "/etc/clusterips", self.clusterips.read_text())
         host.call(inside.write_file, "/etc/mdcluster.toml", self._config())
+        host.call(inside.write_file, "/etc/mdadm/mdadm.conf", "AUTO -all\n")  # for --release
         host.call(inside.show_disks, self._san.devices())
 
     # --- disks -------------------------------------------------------------------------------

@@ -181,6 +181,15 @@ def force_start(scene):
     return scene.stop() and scene.start(force=True, run=True)
 
 
+@event(Verb.RENAME)
+def rename_and_back(scene):
+    if not scene.stop():
+        return False
+    if done := scene.succeeds(Verb.RENAME, name="renamed"):
+        scene.rig.insist(Verb.RENAME, array="renamed", name=scene.rig.name)
+    return scene.start() and done
+
+
 @event(Verb.DEACTIVATE, Verb.ACTIVATE)
 def move(scene):
     """The application leaves its node. An exclusive array moves with it."""
@@ -253,11 +262,11 @@ def _lose_records(scene, unreadable):
 @event(Verb.RELEASE, Verb.ADOPT)
 def release_and_adopt(scene):
     rig, paths = scene.rig, tuple(str(disk.path) for disk in scene.roles().values())
-    unreadable = rig.unreadable_blocks()
+    unreadable, exclusive = rig.unreadable_blocks(), scene.exclusive
     if done := scene.succeeds(Verb.RELEASE, force=True):
-        if not scene.succeeds(Verb.ADOPT, devices=paths):
+        if not scene.succeeds(Verb.ADOPT, devices=paths, exclusive=exclusive):
             scene.end_faults()
-            rig.insist(Verb.ADOPT, devices=paths)
+            rig.insist(Verb.ADOPT, devices=paths, exclusive=exclusive)
         _lose_records(scene, unreadable)
     return done
 

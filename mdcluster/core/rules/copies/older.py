@@ -19,8 +19,9 @@ def has_older_copy(state: ArrayState) -> bool:
 
 
 def go_back_command(state: ArrayState) -> Cure:
-    cure = forget_command(state.name).then("--adopt", "--force", DEVICE)
-    return cure.then("--exclusive", state.name) if state.exclusive else cure
+    # The older copy may date from a time when the array was shared.
+    mode = ("--exclusive",) if state.exclusive else ()
+    return forget_command(state.name).then("--adopt", "--force", *mode, DEVICE)
 
 
 def with_way_back(advice: str, state: ArrayState, *, copy_seen: bool = False) -> str:

@@ -458,6 +458,7 @@ def command_refusal(
             changes.SetExclusive(on=False)
             | changes.StartArray(migrate=True)
             | changes.ReleaseArray()
+            | changes.RenameArray()
             | changes.ForgetArray()
         ):
             return Refusal(Code.CONFLICT, cause, run_first("--failover-remove", state.name))

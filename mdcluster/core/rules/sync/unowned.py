@@ -14,6 +14,7 @@ from mdcluster.core.model.changes import (
     Change,
     ForgetArray,
     RemoveMember,
+    RenameArray,
     RestoreSuperblocks,
     SetExclusive,
     StartArray,
@@ -59,7 +60,9 @@ def needs_stopped_array(change: Change) -> bool:
         return not change.sync_only
     if isinstance(change, SetExclusive):
         return not change.on
-    return isinstance(change, AdoptArray | ForgetArray | RemoveMember | RestoreSuperblocks)
+    return isinstance(
+        change, AdoptArray | ForgetArray | RemoveMember | RenameArray | RestoreSuperblocks
+    )
 
 
 def reported_state(state: ArrayState) -> ArrayState:

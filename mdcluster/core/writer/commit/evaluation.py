@@ -208,6 +208,21 @@ class ProposalEvaluator:
         forgotten = {step.array for step in first if isinstance(step, ForgetArray)}
         return tuple(other for other in self.other_arrays(key) if other.uuid not in forgotten)
 
+    def _under_former_names(self, key: str) -> tuple[ArrayState, ...]:
+        """Return the committed state of each other array whose rename is not committed yet.
+
+        That rename may still be lost, so no other array may take the former name.
+        """
+        pairs = ((x.committed, x.entry) for x in self._pipelines().values() if x.key != key)
+        return tuple(
+            old.state
+            for old, new in pairs
+            if old
+            and new
+            and isinstance(old.state, ArrayState)
+            and old.state.name != new.state.name
+        )
+
     def _new_state(
         self,
         pipeline: Pipeline,
@@ -267,6 +282,7 @@ class ProposalEvaluator:
             return conflict(f"{state.name} is being removed from the cluster")
         alone = not first and isinstance(change, _SINGLE_ARRAY_CHANGES)
         others = () if alone else self._unforgotten_arrays(pipeline.key, first)
+        others += () if alone else self._under_former_names(pipeline.key)
         on_members = self._stable_state.version_on_members(pipeline.key)
         before = (step for step in first if isinstance(step, ArrayChange))
         endings = self._changes_ending_fenced_nodes(state)

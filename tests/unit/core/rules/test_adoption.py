@@ -20,7 +20,7 @@ from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import TOMBSTONES_MAX, ZERO_VERSION, ArrayId, CommitVersion
 from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.quorum.stable_state import tombstone_version, without_released
-from mdcluster.core.rules.adoption import EVENT_COUNT_MAX, adoption_problem
+from mdcluster.core.rules.adoption import EVENT_COUNT_MAX, adoption_problem, stays_shared
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.cluster.voters import forget_array
 from mdcluster.core.rules.statecheck import validate
@@ -173,3 +173,15 @@ def test_the_newest_tombstone_wins_and_the_oldest_is_evicted() -> None:
         cluster = forget_array(cluster, ForgetArray(ArrayId(str(number)), CommitVersion(4, 4), 0))
     assert len(cluster.tombstones) == TOMBSTONES_MAX
     assert tombstone_version(cluster, ARRAY) == ZERO_VERSION
+
+
+def commit(seq: int, **changes: bool) -> Entry:
+    return Entry(ARRAY, CommitVersion(1, seq), replace(adopt_change().state, **changes))
+
+
+def test_an_adopted_array_stays_shared_only_if_it_was_shared() -> None:
+    plain = adopt_change()
+    assert not stays_shared(plain, ()) and stays_shared(replace(plain, clustered=True), ())
+    assert stays_shared(plain, (commit(4), commit(2, exclusive=True)))
+    assert not stays_shared(plain, (commit(2), commit(4, exclusive=True)))
+    assert not stays_shared(plain, (commit(4, released=True),))

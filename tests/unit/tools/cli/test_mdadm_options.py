@@ -31,6 +31,7 @@ VALUES = {
 REJECTED_AFTER_PARSING = {
     ("-C x -l10 -n2 -b clustered a b", "spare-devices"),  # The line has no devices for spares.
     ("-A x", "no-degraded"),
+    ("-As", "update"),  # A rename concerns one array.
     ("-G x -n3", "size"),
     ("-G x -n3", "bitmap"),
     ("-G x -n3", "bitmap-chunk"),

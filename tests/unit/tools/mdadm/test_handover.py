@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.tools.mdadm import mdadmconf, passthrough
+from mdcluster.host import mdadmconf
+from mdcluster.tools.mdadm import passthrough
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS
 from tests.unit.limits import LIMIT_S
@@ -18,7 +19,8 @@ from tests.unit.metadata import images
 RUN = """
 import os, sys
 from mdcluster.tools import mdcadm
-from mdcluster.tools.mdadm import mdadmconf, passthrough
+from mdcluster.host import mdadmconf
+from mdcluster.tools.mdadm import passthrough
 root = sys.argv[1]
 passthrough.SYS = root + "/sys"
 mdadmconf.FILES = (root + "/mdadm.conf",)

@@ -4,8 +4,8 @@ import subprocess
 
 import pytest
 
+from mdcluster.host import mdadmconf
 from mdcluster.tools import mdcadm
-from mdcluster.tools.mdadm import mdadmconf
 from mdcluster.tools.render import detail
 from tests import foreign_images, plain_images
 from tests.real_mdadm import MDADM, assert_same_output, needs_mdadm

@@ -14,7 +14,7 @@ from mdcluster.control.arrays import (
     WaitInfo,
 )
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
-from mdcluster.tools.mdadm import mdadmconf
+from mdcluster.host import mdadmconf
 from mdcluster.tools.monitor.alerts import (
     DAEMON_LOST_ALERT_MS,
     KEPT_ALERTS_MAX,

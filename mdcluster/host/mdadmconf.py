@@ -3,10 +3,12 @@
 import codecs
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import cache
+from glob import iglob
 from pathlib import Path
 from typing import Final, NamedTuple
+from uuid import UUID
 
 from mdcluster.errors import MdclusterError
 from mdcluster.host.devnames import array_name_of
@@ -15,7 +17,12 @@ from mdcluster.host.files import read_bounded
 FILES: Final = ("/etc/mdadm/mdadm.conf", "/etc/mdadm.conf")
 FILE_BYTES_MAX: Final = 1 << 20
 CONFIG_KEYWORDS: Final = ("none", "partitions", "containers")
-_KEYWORDS: Final = ("mailaddr", "mailfrom", "program", "monitordelay", "array", "devices")
+_KEYWORDS: Final = ("mailaddr", "mailfrom", "program", "monitordelay", "array", "devices", "auto")
+_AUTO_WORDS: Final = {
+    **dict.fromkeys(("yes", "+all", "+1.x", "+1", "+1.2", "homehost"), True),
+    **dict.fromkeys(("no", "-all", "-1.x"), False),
+}
+"""Whether a word of the AUTO line may admit an array with 1.2 metadata. The first one counts."""
 _WORD: Final = re.compile(r"""(?:"[^"]*"|'[^']*'|[^\s"'])+""")
 _QUOTED: Final = re.compile(r""""([^"]*)"|'([^']*)'""")
 
@@ -59,6 +66,34 @@ def parse_arrays(text: str) -> list[ArrayLine]:
         _parse_array_line(words) for keyword, words in _keyword_lines(text) if keyword == "array"
     )
     return [line for line in found if line.device.lower() != "<ignore>"]
+
+
+def may_assemble(uuid: UUID, set_name: str, members: Collection[str]) -> bool:
+    """Return whether mdadm on this host could assemble this plain array without being told to.
+
+    That happens from udev's rules and from `--assemble --scan` at boot. An ARRAY line for the array
+    decides, and without one, the AUTO line (Incremental.c). `members` are the devices' paths.
+    """
+    lines = [*_keyword_lines(_read_config(None))]
+    arrays = [_parse_array_line(words) for keyword, words in lines if keyword == "array"]
+    own = [line for line in arrays if _identifies(line, uuid, set_name, members)]
+    if any(line.device.lower() != "<ignore>" for line in own):
+        return True
+    if any(line.uuid and not line.devices for line in own):
+        return False
+    words = next((words for keyword, words in lines if keyword == "auto"), [])
+    verdicts = (_AUTO_WORDS[x] for x in map(str.lower, words) if x in _AUTO_WORDS)
+    return next(verdicts, True)
+
+
+def _identifies(line: ArrayLine, uuid: UUID, set_name: str, members: Collection[str]) -> bool:
+    """Return whether the array fits all that the line says of it (config.c, conf_match)."""
+    if line.uuid and re.sub(r"[:. -]", "", line.uuid).lower() != uuid.hex:
+        return False
+    if line.name and line.name not in (set_name, set_name.rpartition(":")[2]):
+        return False
+    listed = {os.path.realpath(path) for pattern in line.devices for path in iglob(pattern)}
+    return bool(line.uuid or line.name or listed.intersection(map(os.path.realpath, members)))
 
 
 def load_monitor_conf(path: str | None) -> MonitorConf:
