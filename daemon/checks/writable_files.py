@@ -14,7 +14,7 @@ def writable_files(settings: Settings, *configuration: Path | None) -> Iterator[
     """`configuration` has the paths of the settings and of clusterips."""
     agent, failover = settings.fence.agent, settings.failover
     programs = failover.start_program, failover.stop_program, failover.virsh_program
-    for name in filter(None, (*configuration, agent and agent.command, *programs)):
+    for name in filter(None, (*configuration, agent.command if agent else None, *programs)):
         with suppress(OSError):  # The code that needs the file reports that.
             path = Path(name).resolve()
             mode = path.stat().st_mode

@@ -78,7 +78,7 @@ def erasure_refusal(copies: Copies, path: str, present: Container[DeviceId]) -> 
 
 def release_refusal(copies: Copies) -> Refusal | None:
     """Refuse to hand known damage to plain md, which knows no trust, votes or unreadable list."""
-    state, causes, cures = copies.state, [], []
+    state, causes, cures = copies.state, list[str](), list[str]()
     if damage := release_warning(copies):
         causes.append(damage)
         cures.append(_repair_hint(copies))
