@@ -1,6 +1,7 @@
 """Finds the members whose write cache stays on, although nobody has declared it protected."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
 
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
@@ -26,7 +27,13 @@ def cache_dangers(
             if cluster and cluster.supports(Feature.PROTECTED_CACHES):
                 declaration = f"run {mdcadm(state.name, f'--protected-cache={path}')}"
             else:
-                files = " ".join(f"/sys/block/{one.name}/queue/write_cache" for one in caches)
-                declaration = f"run echo write through | tee {files} here, and after every boot"
+                declaration = f"run {_override_command(disk, caches)} here, and at every boot"
             cure = storage_cure(disk, declaration)
             yield from errors(Topic.CACHES, f"{state.name}: {kept_on_text(path)}; {cure}")
+
+
+def _override_command(disk: Path, paths: Iterable[Path]) -> str:
+    mode, file = "write through", "queue/write_cache"
+    if (disk / "device/scsi_disk").exists():
+        mode, file = "temporary write through", "device/scsi_disk/*/cache_type"
+    return f"echo {mode} | tee " + " ".join(f"/sys/block/{one.name}/{file}" for one in paths)

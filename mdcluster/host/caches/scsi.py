@@ -42,7 +42,7 @@ def switch_off(disk: Path, fd: int, *, trial: bool) -> CacheState:
     if page is None:
         return CacheState.KEPT_ON if _gets_flushes(disk) else CacheState.OFF
     if page.has_cache_bit and not _gets_flushes(disk):
-        if trial or instance in _declared:
+        if trial or instance in _declared or _is_queue_overridden(disk):
             return CacheState.DECLARED
         if _is_overridden(disk, fd):
             _declared.add(instance)
@@ -69,6 +69,12 @@ def switch_off(disk: Path, fd: int, *, trial: bool) -> CacheState:
 
 def _gets_flushes(disk: Path) -> bool:
     return write_cache_mode(disk) == "write back"
+
+
+def _is_queue_overridden(disk: Path) -> bool:
+    """An administrator has written to `queue/write_cache`. On Linux 6.1, a rescan undoes that."""
+    modes = (read_attribute(one, "cache_type") for one in disk.glob("device/scsi_disk/*"))
+    return any(mode.startswith("write back") for mode in modes)
 
 
 def _is_overridden(disk: Path, fd: int) -> bool:

@@ -28,6 +28,7 @@ for disk; do
     echo $target,nqn={NQN}:$disk,$host >/dev/nvme-fabrics
     box=$(dirname $(grep -l :$disk /sys/class/nvme-subsystem/*/subsysnqn))
     until name=$(basename $box/nvme*n1) && test -b /dev/$name; do sleep 0.3; done
+    echo write through >/sys/block/$name/queue/write_cache  # The target always reports a cache.
     ln -s /dev/$name /dev/mapper/$disk
 done
 """

@@ -10,6 +10,7 @@ from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.host.caches.members import BlockingSwitch
 from mdcluster.md.kernel.device.array_device import (
     DISK_TIMEOUT_S,
     DISK_UNRESPONSIVE_AFTER_S,
@@ -42,6 +43,8 @@ class MemberTable:
     left_detached: frozenset[DeviceId] = field(default=frozenset(), init=False)
     # The previous daemon may have detached a member, so its suspension lasts until `activate`.
     inherited_suspension: bool = field(default=False, init=False)
+    # The declarations in the newest commit. A member's entry keeps the one from its attachment.
+    protected_caches: Mapping[DeviceId, bool] = field(default_factory=dict, init=False)
 
     @property
     def name(self) -> str:
@@ -169,9 +172,16 @@ class MemberTable:
             member.gate.probed_disk = member.disk
             member.gate.list_mirrors = partial(self._mirrors, member)
             member.gate.is_last_copy = partial(self._is_last_copy_in_md, member)
+            member.gate.before_reopening = partial(self._switch_cache_off, member, BlockingSwitch())
             member.gate.on_member_failing = lambda: self.on_member_failing()  # noqa: PLW0108 - late binding
         self.members = {**self.members, member.device: member}
         self.left_detached -= {member.device}
+
+    def _switch_cache_off(self, member: AttachedMember, switch: BlockingSwitch) -> None:
+        """A disk that has lost power may come back with its write cache on."""
+        is_protected = self.protected_caches.get(member.device, member.entry.protected_cache)
+        if not (is_protected or self.md.read_only):
+            switch.run(member.io_path)
 
     def _mirrors(self, member: AttachedMember) -> list[list[Disk]]:
         good = [m for m in self.in_sync_members if m is not member]

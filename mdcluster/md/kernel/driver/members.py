@@ -44,6 +44,7 @@ class Members:
     def committed(self, state: ArrayState) -> None:
         self._committed = state
         self._array.roles.in_use = frozenset(member.device for member in state.writable)
+        self._array.table.protected_caches = {m.device: m.protected_cache for m in state.members}
         self._redirects.committed(state)
         if state.old_size_sectors is not None:
             self._growth_from_sectors = state.resync_sectors

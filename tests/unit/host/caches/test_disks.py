@@ -63,6 +63,12 @@ def test_an_override_in_the_kernel_keeps_the_cache_on_and_costs_one_rescan(stora
     assert model.caches and write_cache_mode(disk) == "write through"
 
 
+def test_an_override_of_the_queue_is_not_undone_by_a_rescan(storage):
+    disk = storage.scsi("sda", model := ScsiDisk())
+    storage.put("sda", {"queue/write_cache": "write through"})
+    assert switch_off(disk) is CacheState.DECLARED and model.caches
+
+
 def test_a_path_that_is_down_gets_no_command(storage):
     disk = storage.scsi("sda", model := ScsiDisk())
     storage.put("sda", {"device/state": "blocked"})
