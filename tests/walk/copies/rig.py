@@ -38,7 +38,7 @@ class Rig(ExitStack):
     def __init__(self, base, report, kernel="", *, has_sites=False):
         """Start the daemons. `kernel` is "uml", a kernel series, or "" for embedded arrays."""
         super().__init__()
-        self.report = report
+        self.report, self._has_sites = report, has_sites
         settings = self.settings + (SITES.format(base / "images") if has_sites else "")
         settings += services.install(base)
         if kernel:
@@ -118,6 +118,9 @@ class Rig(ExitStack):
             or ((found := disk.superblock) and str(found.device_uuid) in uuids)
             or (disk.damaged and disk.former_uuid in uuids)
         ]
+
+    def fits_every_role(self, disk):
+        return not (self._has_sites and f"/{disk.path.name[:2]}*" in SITES)
 
     def lose_path(self, node, disk):
         self.report.log(f"{node} loses its path to {disk}")

@@ -13,6 +13,7 @@ from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cures import mdcadm, start_arguments
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules.sync.bad_sectors import UNREADABLE_RANGES_MAX
+from mdcluster.md.kernel.parts.local_slot import BIT_CLEAR_DELAY_S
 from tests.timings import TIMEOUT_S
 from tests.walk.admin import DONE
 from tests.walk.copies import checks
@@ -211,6 +212,7 @@ class Steps:
         offset_bytes = self.rng.choice(REJECTED_FROM_BYTES)
         length_s = self.rng.choice((self.rng.uniform(0.05, 1.5), TIMEOUT_S))
         if crashes := nodes.arrays_outlive_daemon and self.rng.random() < 0.3:
+            time.sleep(2 * BIT_CLEAR_DELAY_S)  # Only a write to a clean chunk needs the bitmap.
             nodes.freeze(node)
         rig.report.log(f"{disk} rejects writes from {offset_bytes}, for up to {length_s:.2f} s")
         mark = nodes.reject_writes(disk.path, offset_bytes, medium=True)

@@ -22,6 +22,8 @@ def thin_sync(steps):
         return False
     way, old = rng.choice(("replace", "recover", "re-add")), rng.choice(members)
     new = old if way == "re-add" else steps.new_disk()
+    if new is not old and not rig.fits_every_role(new):
+        return False
     rig.report.log(f"{way}: {old} becomes the thin disk {new}")
     for disk in {*members, new}:
         reclaim_zeroes(disk.path, DATA_OFFSET_BYTES)
