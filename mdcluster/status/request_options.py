@@ -43,7 +43,7 @@ def request_options(verb: Verb, args: ChangeArgs) -> str:
         return "--scheduled-check"
     if isinstance(args, RenameArgs):
         in_superblocks = f" --name={args.set_name}" if args.set_name else ""
-        return f"--assemble {args.name} --update=name{in_superblocks}"
+        return f"{_option(Verb.ASSEMBLE)} {args.name} --update=name{in_superblocks}"
     for field in args._fields:
         value = getattr(args, field)
         if field in _UNLISTED_FIELDS or (field == "name" and isinstance(args, CreateArgs)):
