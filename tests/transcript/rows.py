@@ -61,6 +61,7 @@ SCRIPT = """
 0 --exclusive r
 0 --deactivate r
 0 --activate r
+1 --migrate-guest vm absent
 0 --failover r --mount=/var/log --dry-run
 0 --failover r --prefer=a
 0 --failover r --prefer=b --prefer=a
