@@ -52,7 +52,8 @@ demo: $(READY) ## three daemons, a RAID1, a resync taken over, a failover: watch
 TOGETHER := --no-print-directory --output-sync=target --jobs $(shell expr $(JOBS) + 1)
 CHECKS := check-scenarios lint check-seeds
 # Each part collects only its own tests, whereas every worker of xdist would collect them all.
-UNIT_FOLDERS := md tools members metadata
+DISK_FOLDERS := md members metadata
+UNIT_FOLDERS := failover tools $(DISK_FOLDERS)
 UNIT_PARTS := $(addprefix unit-,rest $(UNIT_FOLDERS))
 QUICK := -m 'not extended and not soak'
 EXTENDED := -m 'extended and not soak'
@@ -75,13 +76,13 @@ check-seeds: $(READY)
 	$(BIN)/python -m tests.sim.run --seeds 20 --no-floors --jobs $(JOBS)
 
 $(addprefix unit-,$(UNIT_FOLDERS)): unit-%: $(READY)
-	$(if $(filter tools,$*),$(IN_MEMORY)) $(PYTEST) $(QUICK) tests/unit/$*
+	$(if $(filter $(DISK_FOLDERS),$*),,$(IN_MEMORY)) $(PYTEST) $(QUICK) tests/unit/$*
 
 unit-rest: $(READY)
 	$(IN_MEMORY) $(PYTEST) $(QUICK) tests/unit $(addprefix --ignore=tests/unit/,vm $(UNIT_FOLDERS))
 
 # Every seed and length is fixed, so that a commit's verdict does not depend on luck.
-test-extended: $(READY) ## what CI runs after `make test` (VM=vm: all guests)
+test-extended: $(READY) ## what CI adds to `make test` (VM=vm: all guests)
 	@$(MAKE) --no-print-directory --jobs 2 extended-simulated extended-real
 
 # The simulator uses the CPU time that the installation, the real daemons and guests spend waiting.
@@ -94,6 +95,20 @@ extended-simulated:
 extended-real:
 	$(ALONE) extended-tools uml-tools
 	$(ALONE) extended copy-walk pairs-fixed kernel-walk-fixed $(or $(VM),vm-fixed) WALK_SEED=1 WALK_STEPS=60
+
+# `make test` and `make test-extended` in one. Whatever only computes runs in the time that the rest
+# spends waiting. The simulator's seeds include those of `make check`.
+.PHONY: ci ci-simulated ci-real
+ci: tools $(READY)
+	@$(MAKE) --no-print-directory --jobs 2 ci-simulated ci-real
+
+ci-simulated:
+	nice -n 19 $(ALONE) lint check-scenarios extended-simulated
+
+ci-real:
+	$(ALONE) $(TOGETHER) $(UNIT_PARTS)
+	$(CLUSTER) $(QUICK)
+	$(ALONE) extended-real
 
 extended: $(READY)
 	$(UNIT) tests/scenarios $(EXTENDED)

@@ -1,7 +1,10 @@
 """Earlier releases, installed from the git history."""
 
+import fcntl
+import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -19,6 +22,7 @@ RELEASES = {
 """The reported version and the feature level of each release, by git commit."""
 PREVIOUS = list(RELEASES)[-1]
 ROOT = Path(__file__).parents[1]
+CACHE = ROOT / ".pytest_cache/releases"
 
 
 def marked(*in_ci):
@@ -38,6 +42,31 @@ def build_package(target, commit):
 
 def install(target, commit, version=None):
     """Install a release in `target` as its wheel would. Return a Python command that uses it."""
+    if commit in RELEASES:
+        shutil.copytree(_compiled(commit), target, symlinks=True, dirs_exist_ok=True)
+    else:  # A name such as HEAD can change its meaning.
+        _unpack(target, commit)
+    version = version or RELEASES[commit][0]
+    metadata = target / f"mdcluster-{version}.dist-info/METADATA"
+    metadata.parent.mkdir()
+    metadata.write_text(f"Metadata-Version: 2.1\nName: mdcluster\nVersion: {version}\n")
+    return ["env", f"PYTHONPATH={target}", sys.executable, "-P"]
+
+
+def _compiled(commit):
+    """Return the folder with the commit's compiled source. All tests share it, so they copy it."""
+    folder = CACHE / commit
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / f"{commit}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not folder.exists():
+            with tempfile.TemporaryDirectory(dir=CACHE) as staging:
+                _unpack(staged := Path(staging, "tree"), commit)
+                staged.rename(folder)
+    return folder
+
+
+def _unpack(target, commit):
     command = ["git", "-C", ROOT, "archive", commit, "mdcluster", "daemon", "tools"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
@@ -46,12 +75,8 @@ def install(target, commit, version=None):
             f"this copy has no git history with {commit}, so no upgrade is run; "
             "tests/unit/releases/test_released_formats.py still opens that release's stored formats"
         )
-    version = version or RELEASES[commit][0]
-    metadata = target / f"mdcluster-{version}.dist-info/METADATA"
-    metadata.parent.mkdir(parents=True)
-    metadata.write_text(f"Metadata-Version: 2.1\nName: mdcluster\nVersion: {version}\n")
+    target.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-xC", target], input=archive, check=True)
     for package in ("daemon", "tools"):
         (target / package).rename(target / "mdcluster" / package)
     subprocess.run([sys.executable, "-m", "compileall", "-q", target], check=True)
-    return ["env", f"PYTHONPATH={target}", sys.executable, "-P"]
