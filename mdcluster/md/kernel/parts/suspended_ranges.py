@@ -70,7 +70,9 @@ class SuspendedRanges:
             after_first = _range_after(old, writes[:-1])
             narrows = bool(writes) and _covers(after_first, wanted)
             self._write_all(writes[:-1] if narrows else writes, timeout_s)
-            writes = writes[-1:] if narrows else [("suspend_hi", wanted[1])]
+            # An inherited array may have its range already, and reads at a gate that cannot drain.
+            if writes or not (self.table.io_waits_at_gate or self.table.has_closed_gate):
+                writes = writes[-1:] if narrows else [("suspend_hi", wanted[1])]
             self.awaits_preempted_writes = True
             try:
                 preemption.wait_for_preempted_writes(self.md.root.parent)

@@ -182,6 +182,13 @@ def test_an_inherited_range_counts_only_after_a_wait(monkeypatch):
     assert md.ranges.is_all_suspended()
 
 
+def test_an_inherited_suspension_does_not_wait_for_a_closed_gate(monkeypatch):
+    md = Md(monkeypatch, "full", start=(0, 8))
+    monkeypatch.setattr(type(md.ranges.table), "has_closed_gate", True)
+    assert md.move((0, 8)) == ["wait"]
+    assert md.move((0, 9)) == ["suspend_hi", "wait", "suspend_hi"]
+
+
 def test_a_sliding_window_needs_no_further_drain_and_a_lifting_no_wait(monkeypatch):
     md = Md(monkeypatch, "full")
     md.move((0, 4))
