@@ -145,7 +145,7 @@ def main(argv: list[str] | None = None) -> int:
     if args.protect_secrets:
         return _protect_secrets(args)
     if args.self_test:
-        return _self_test(in_json=args.json)
+        return _self_test(args)
     return _provision(args) if args.provision else _run_node(args)
 
 
@@ -363,17 +363,23 @@ def _provision(args: argparse.Namespace) -> int:
     return serve(LocalHost(Path(args.config or SETTINGS_FILE), Path(args.clusterips), args.name))
 
 
-def _self_test(*, in_json: bool) -> int:
-    from mdcluster.md.kernel.selftest.checks import as_json, passed, self_test  # noqa: PLC0415
+def _self_test(args: argparse.Namespace) -> int:
+    from mdcluster.md.kernel.selftest import checks  # noqa: PLC0415
 
     outcomes = []
-    for outcome in self_test():
+    for outcome in checks.self_test():
         outcomes.append(outcome)
-        if not in_json:
+        if not args.json:
             print(outcome, flush=True)
-    if in_json:
-        print(as_json(outcomes))
-    return 0 if passed(outcomes) else 1
+    if args.json:
+        print(checks.as_json(outcomes))
+    if os.geteuid() == 0:
+        try:
+            settings = load_settings(args.config or SETTINGS_FILE, required=args.config is not None)
+            checks.record_verdict(settings.paths.state_dir, outcomes)
+        except (MdclusterError, OSError) as error:
+            print(f"mdclusterd: the verdict is not stored: {error}", file=sys.stderr)
+    return 0 if checks.passed(outcomes) else 1
 
 
 def _report_error(error: MdclusterError) -> int:

@@ -42,6 +42,7 @@ log = logging.getLogger("mdcluster.daemon")
 STOP_DEADLINE_S = 5.0
 """How long the core may take to stop cleanly before the daemon exits anyway."""
 RESTART_GRACE_MS = 60_000
+_SELF_TEST_WAIT_S = 45  # half of the time that systemd allows for a start
 _UNIT_STOP_S = 45  # TimeoutStopSec= of mdclusterd.service
 
 
@@ -68,19 +69,26 @@ class Service:
         async with AsyncExitStack() as owned:
             await self._start(owned)
             runtime, view = self._core.runtime, self._core.node.view
-            self._notifier.notify(
-                "READY=1", f"STATUS=node {self._live_config.config.own_node.name}"
-            )
+            announcing = start_job("report of readiness", self._announce_readiness())
             feeding = start_monitor(
                 "systemd watchdog", partial(self._feed_systemd_watchdog, runtime)
             )
             warning = start_job("configuration check", self._log_config_warnings())
             await self._until_stopped(runtime, view)
             _log_arrays_left_running(runtime, view)
+            announcing.cancel()
             feeding.cancel()
             warning.cancel()
             self._notifier.notify("STOPPING=1")
             return runtime.fault
+
+    async def _announce_readiness(self) -> None:
+        """After a boot, later units would start arrays while a new kernel is still being tested."""
+        if not self._core.inherited_arrays:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_SELF_TEST_WAIT_S):
+                    await self._core.kernel_fitness.settled.wait()
+        self._notifier.notify("READY=1", f"STATUS=node {self._live_config.config.own_node.name}")
 
     async def _start(self, owned: AsyncExitStack) -> None:
         live = self._live_config

@@ -34,6 +34,7 @@ from mdcluster.daemon.fencing import ReloadableFenceChain, start_fencing
 from mdcluster.daemon.leave_record_writer import write_leave_records
 from mdcluster.daemon.live_config import DaemonConfig, LiveConfig
 from mdcluster.daemon.monitors.fail_fast import failing_fast
+from mdcluster.daemon.monitors.kernel_fitness import KernelFitness
 from mdcluster.daemon.peers import Peers
 from mdcluster.daemon.revocation import Revocations
 from mdcluster.daemon.softirq_priority import lending_priority
@@ -66,7 +67,7 @@ from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.timed_journal import TimedJournal
 from mdcluster.runtime.view_cache import ViewCache
 from mdcluster.scheduling.clock import boottime_ms
-from mdcluster.scheduling.tasks import reporting_task_crashes
+from mdcluster.scheduling.tasks import reporting_task_crashes, start_monitor
 from mdcluster.scheduling.workers import reporting_thread_crashes
 from mdcluster.version import VERSION
 from mdcluster.witness.service import WitnessService
@@ -92,6 +93,7 @@ class Core:
     driver: Driver
     disks: MemberDisks
     ownership: OwnerCheck
+    kernel_fitness: KernelFitness
     known_arrays: tuple[ArrayState, ...]  # the arrays in the journal
     inherited_arrays: tuple[ArrayId, ...]  # the arrays that md already ran when this daemon started
     watchdog: Watchdog | NoWatchdog | None = None
@@ -182,7 +184,11 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     owned.enter_context(reporting_task_crashes(runtime.broken))
     history = History(settings.paths.state_dir, lambda: node.stable_state.term)
     owned.callback(history.close)
-    parts = node, runtime, journal, history, driver, disks, ownership
+    starts_md_writable = settings.driver.kind == "kernel" and not live.config.own_node.spectator
+    fitness = KernelFitness(settings.paths, is_needed=starts_md_writable)
+    if starts_md_writable:
+        owned.callback(start_monitor("kernel monitor", fitness.watch).cancel)
+    parts = node, runtime, journal, history, driver, disks, ownership, fitness
     return Core(store, lease_before_ms, *parts, known, inherited, watchdog)
 
 
@@ -232,6 +238,7 @@ async def start_effect_handlers(
         header_poller=watch,
         saver_for_repair=lambda array: saved.saver_for_sync(lambda: disks.access.state(array)),
         may_skip_blank=lambda: live.settings.resync.skip_blank,
+        start_problem=core.kernel_fitness.start_problem,
     )
     owned.push_async_callback(runtime.close)
     return EffectHandlers(executor, fencing, reservations, sampler)

@@ -95,7 +95,7 @@ def _volatile_keys(patterns: Sequence[str]) -> Iterator[str]:
 
 def _nvme_failover(settings: Settings, members: Sequence[str]) -> Iterator[str]:
     retry_ms = settings.policy.path_retry_ms
-    if not settings.driver.error_gate or retry_ms > PolicySettings().path_retry_ms:
+    if retry_ms > PolicySettings().path_retry_ms:
         return
     if names := [path for path in members if _has_native_multipath(path)]:
         yield (

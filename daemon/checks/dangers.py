@@ -24,6 +24,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, array_states, is_cluster_entry
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.daemon.checks.fencing import fencing_dangers
+from mdcluster.daemon.checks.kernel import kernel_dangers
 from mdcluster.daemon.checks.write_caches import cache_dangers
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
 from mdcluster.runtime.journal.store import StoreError, read_entries
@@ -46,6 +47,7 @@ class NodeFacts:
 # A check in a lower layer takes only what it needs, as in `lambda node: check(node.settings)`.
 CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = (
     lambda node: cache_dangers(node.arrays, node.member_paths, node.cluster),
+    lambda node: kernel_dangers(node.settings, is_spectator=node.own_node.spectator),
     lambda node: fencing_dangers(
         node.settings, node.cluster_file, node.own_node.name, _paths_of_members(node)
     ),

@@ -17,7 +17,6 @@ from mdcluster.md.kernel.device.array_device import (
     TESTED_KERNELS,
     kernel_version,
 )
-from mdcluster.md.kernel.error_gates.gates import has_multipath
 from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
 
@@ -46,8 +45,8 @@ def findings(
     unfenced = checks.reservation_warnings(fence.reservations, must_be_listed)
     yield from errors(Topic.FENCING, *unfenced)
     if settings.driver.kind == "kernel":
-        yield from errors(Topic.HOST, *_error_gate_problems(settings))
-        yield from warnings(Topic.HOST, *_kernel_panic_warnings(settings))
+        yield from errors(Topic.HOST, *_queue_timeout_problems())
+        yield from warnings(Topic.HOST, *_kernel_panic_warnings())
         yield from warnings(Topic.VERSIONS, *_untested_kernel_warnings())
 
 
@@ -55,32 +54,25 @@ def _untested_kernel_warnings() -> Iterator[str]:
     if kernel_version() not in TESTED_KERNELS:
         running, *tested = (f"{a}.{b}" for a, b in (kernel_version(), *TESTED_KERNELS))
         yield (
-            f"Linux {running} is an untested kernel (tested: {', '.join(tested)}): run "
-            "mdclusterd --self-test before this host writes to an array"
+            f"Linux {running} is an untested kernel (tested: {', '.join(tested)}); it "
+            "starts arrays only after it has passed the self-test"
         )
 
 
-def _error_gate_problems(settings: Settings) -> Iterator[str]:
+def _queue_timeout_problems() -> Iterator[str]:
     risk = "a failing path to a member can lose acknowledged writes"
     timeout = ROOT / "sys/module/dm_multipath/parameters"
-    if not settings.driver.error_gate:
-        yield f"[driver] error_gate is off, so {risk}; remove that setting, or run {FIX}"
-    elif not has_multipath():
-        yield (
-            f"this kernel has no dm-multipath, so members get no error gates and {risk}; install "
-            "the modules dm-multipath and dm-round-robin, and restart the daemon"
-        )
-    elif read_attribute(timeout, "queue_if_no_path_timeout_secs") not in ("", "0"):
+    if read_attribute(timeout, "queue_if_no_path_timeout_secs") not in ("", "0"):
         yield (
             f"dm_multipath.queue_if_no_path_timeout_secs is set, so while the daemon is down {risk}"
             f"; set it to 0, or run {FIX}"
         )
 
 
-def _kernel_panic_warnings(settings: Settings) -> Iterator[str]:
+def _kernel_panic_warnings() -> Iterator[str]:
     """dm-multipath adds a fail-fast flag that blk_rq_set_mixed_merge does not expect."""
     panics = read_attribute(ROOT / "proc/sys/kernel", "panic_on_warn") not in ("", "0")
-    if panics and settings.driver.error_gate:
+    if panics:
         yield (
             "kernel.panic_on_warn is set, and read-ahead through an error gate can cause a "
             f"harmless kernel warning, which would crash this host; set it to 0, or run {FIX}"

@@ -27,7 +27,8 @@ from mdcluster.daemon import host_changes
 from mdcluster.daemon.provision import disks, remedies
 from mdcluster.fence.hazards import is_virtual_machine
 from mdcluster.host.files import decode_text, read_bounded
-from mdcluster.md.kernel.selftest.checks import passed, self_test
+from mdcluster.md.kernel.selftest.checks import passed, record_verdict, self_test
+from mdcluster.md.kernel.selftest.record import read_record
 from mdcluster.members.discovery.device_scan import candidate_paths
 from mdcluster.witness.client import WitnessError
 from mdcluster.witness.initialize import initialize
@@ -115,15 +116,15 @@ class LocalHost:
             ) from None
 
     def self_test(self) -> None:
-        """Run the kernel self-test, unless it has already passed since this boot."""
-        mark = self.settings.paths.run_dir / "self-test.passed"
-        if mark.exists():
+        """Run the kernel self-test, unless this kernel has already passed it."""
+        state_dir = self.settings.paths.state_dir
+        if (record := read_record(state_dir)) and record.fault is None:
             return
         outcomes = list(self_test())
+        record_verdict(state_dir, outcomes)
         if not passed(outcomes):
             failed = "\n".join(str(one) for one in outcomes if not one.passed)
-            raise SetupError(f"the self-test failed, so do not use this kernel: {failed}")
-        mark.touch()
+            raise SetupError(f"this kernel has not passed the self-test: {failed}")
 
     def keygen(self) -> str:
         return keygen(self.settings.paths.state_dir).public

@@ -55,9 +55,9 @@ class HostTrials:
         startable: Callable[[], Sequence[ArrayState]],
     ) -> None:
         self._settings, self._core, self._mesh = settings, core, mesh
+        self._startable = startable
         self._workers = Workers(urgency=Urgency.BACKGROUND)
-        has_gates = core.node.env.config.path_retry_ms is not None
-        self._kernel = KernelStartTrial(settings.paths.run_dir, has_gates=has_gates)
+        self._kernel = KernelStartTrial(settings.paths.run_dir)
         self._mailbox = Mailbox(settings.paths.run_dir)
         stable_state, runtime = core.node.stable_state, core.runtime
         self._journal = PeriodicCheck(
@@ -87,7 +87,10 @@ class HostTrials:
     def driver_problems(self) -> dict[str, str]:
         """Why the RAID driver would fail to start an array here, by the array's name, according to
         the latest periodic check."""
-        return {name: clipped(why) for name, why in (self._driver.result or {}).items()}
+        problems = self._driver.result or {}
+        if unfit := self._core.kernel_fitness.problem:
+            problems = {state.name: unfit for state in self._startable()} | problems
+        return {name: clipped(why) for name, why in problems.items()}
 
     @property
     def orders_problem(self) -> str | None:

@@ -19,7 +19,7 @@ _PUBLIC_OPTIONS = frozenset(
 )
 """The fence agent options that are safe to show. Any other option may be a credential."""
 _CLUSTER_WIDE_PREFIXES = (
-    *("cluster_name", "timing.", "policy.", "resync.", "driver.kind", "driver.error_gate"),
+    *("cluster_name", "timing.", "policy.", "resync.", "driver.kind"),
     *("quorum.last_man_standing", "quorum.etcd_prefix", "fence.preempt_abort"),
     *("fence.agent.verify", "fence.agent.action", "fence.agent.settle_ms"),
     "fence.agent.power_on_first",

@@ -55,7 +55,6 @@ class DriverSettings:
 
     kind: str = "embedded"
     members: tuple[str, ...] = (PARTITIONS,)
-    error_gate: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -308,7 +307,6 @@ _VALIDATORS: dict[str, _Validators] = {
     "driver": {
         "kind": _choice_validator("embedded", "kernel"),
         "members": _globs,
-        "error_gate": _boolean,
     },
     "policy": {
         "local_fault": _choice_validator("fail", "leave"),
@@ -438,6 +436,11 @@ class _SettingsReader:
         for key, value in table.items():
             if f"{name}.{key}" in _VALIDATORS:
                 continue  # A subsection such as `[fence.agent]` is read separately.
+            if (name, key) == ("driver", "error_gate"):  # The doctor of 0.9 has written `true`.
+                if value is not True:
+                    text = "driver.error_gate: arrays always have error gates; remove this line"
+                    self._add_error(name, key, text)
+                continue
             if key not in checks:
                 self._add_error(
                     name,

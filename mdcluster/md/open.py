@@ -12,7 +12,7 @@ from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.md.driver import Driver
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.kernel.driver.driver import KernelDriver
-from mdcluster.md.kernel.error_gates.gates import ErrorGates, has_multipath
+from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.results import DriverError
 from mdcluster.write_gate import GateCheck
@@ -69,15 +69,14 @@ def may_lose_bits(incarnation: Incarnation) -> bool:  # whether its bitmap can m
 
 def _open_kernel(settings: Settings, gate_check: GateCheck) -> OpenedDriver:
     policy = GatePolicy(settings.policy.path_retry_ms, settings.policy.no_path == "queue")
-    gated = settings.driver.error_gate and has_multipath()
     driver = KernelDriver(
         gate_check,
         write_deadline_ms=settings.timing.write_deadline_ms,
         suspend_deadline_ms=settings.timing.hold_deadline_ms,
         takeover_dir=settings.paths.run_dir,
-        gates=ErrorGates(policy, enabled=gated),
+        gates=ErrorGates(policy),
     )
-    return OpenedDriver(driver, kernel_boot_id(), gated)
+    return OpenedDriver(driver, kernel_boot_id(), has_error_gates=True)
 
 
 def kernel_boot_id(path: Path = BOOT_ID_FILE) -> str:

@@ -22,6 +22,7 @@ from mdcluster.daemon.service import Service
 from mdcluster.host.sdnotify import SystemdNotifier
 from mdcluster.md.kernel.driver.driver import KernelDriver
 from mdcluster.md.kernel.linux.dm import DmError
+from mdcluster.md.kernel.selftest.record import SelfTestRecord
 from tests.cluster.support.ports import free_ports
 from tests.nbd_client import NbdClient
 from tests.timings import TIMEOUT_S
@@ -107,7 +108,7 @@ def _stand_ins(base: Path) -> dict[str, object]:
     (base / "sys/block").mkdir(parents=True)
     return {
         "md.open.KernelDriver": partial(KernelDriver, sysfs_root=base / "sys"),
-        "md.open.has_multipath": lambda: True,
+        "daemon.monitors.kernel_fitness.KernelFitness._examine": lambda _: SelfTestRecord("", None),
         "md.kernel.driver.arrays.remove_unused_gates": lambda: None,
         "md.kernel.linux.helper._helpers": [],
         "md.kernel.linux.dm.open_control": Mock(side_effect=DmError("control", OSError())),

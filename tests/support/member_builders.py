@@ -30,7 +30,7 @@ def make_member_disks(*args, in_use=dict, **given):
     return MemberDisks(*args, in_use=in_use, **stand_ins | given)
 
 
-def make_executor(*args, inherited=()):
+def make_executor(*args, inherited=(), start_problem=None):
     """Return an executor that polls no headers, has no reservations and saves no sectors."""
     poller = AsyncMock(HeaderPoller)
     poller.find_foreign_write.return_value = None
@@ -41,4 +41,5 @@ def make_executor(*args, inherited=()):
         header_poller=poller,
         saver_for_repair=lambda _: lambda *_: None,
         may_skip_blank=lambda: True,
+        start_problem=AsyncMock(return_value=start_problem),
     )

@@ -140,6 +140,8 @@ MODULES_THAT_WRITE = {
     "mdcluster/md/kernel/sync/thin_copy.py": "copying asks the gate before each write",
     "mdcluster/md/kernel/linux/dm.py": "the control device of device-mapper",
     "mdcluster/md/kernel/device/takeover_file.py": "what a restarted daemon must know, below /run",
+    "daemon/monitors/kernel_fitness.py": "a parameter of dm-multipath",
+    "mdcluster/md/kernel/selftest/record.py": "the self-test's verdict, in the state directory",
     "mdcluster/md/kernel/selftest/fixtures.py": "the self-test's own loop devices",
     "mdcluster/md/kernel/linux/syscalls.py": "md's attributes; copying asks the gate",
     "mdcluster/runtime/journal/store.py": "the journal in the state directory",

@@ -6,6 +6,7 @@ import pytest
 
 from mdcluster.config.short_timings import STORAGE_TIMINGS
 from tests.vm.cluster import iscsi, nvme
+from tests.vm.cluster.gates import UNGATED_DAEMON
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.cluster.recipes import shell
 from tests.vm.lab import Disk
@@ -35,10 +36,10 @@ ln -s /dev/$(ls /sys/block/$disk/holders) /dev/mapper/scsi
 """
 PATHS = "/sys/bus/pseudo/devices/adapter*/host*/target*/*:0"
 SETTINGS = """
-cat /sys/class/iscsi_session/*/recovery_tmo /sys/module/dm_multipath/parameters/queue_if*
+cat /sys/class/iscsi_session/*/recovery_tmo
 """
-UNSAFE = ["120", "30"]
-SAFE = ["15", "0"]
+UNSAFE = ["120"]
+SAFE = ["15"]
 NEW_NAMESPACE = """
 cd /sys/kernel/config/nvmet/subsystems/*/namespaces; mkdir 2
 printf /dev/mapper/d1 >2/device_path; echo 1 >2/enable
@@ -84,7 +85,8 @@ def test_scsi_cures_are_found_applied_and_kept(lab):
     cluster.start_all()
     shell(guest, "mdcadm -CR data -l1 -n2 --assume-clean /dev/mapper/*scsi")
     found = mdcadm(guest, "--doctor", 2)
-    assert {one["topic"] for one in found["findings"]} >= {"host", "timeouts"}
+    assert "timeouts" in {one["topic"] for one in found["findings"]}
+    assert guest.run("cat /sys/module/dm_multipath/parameters/queue_if*").lines == ["0"]
     assert "no_path_retry" in str(found["advice"]) and "recovery_tmo" in str(found["advice"])
     assert guest.run(SETTINGS).lines == UNSAFE
 
@@ -125,8 +127,9 @@ def test_nvme_is_in_the_plan_of_setup_and_its_cure_is_kept(lab):
 
 
 def test_short_timings_lower_the_command_timeout(lab):
-    def start(driver):
-        cluster = VmCluster(lab, "", driver=f"members = ['/dev/mapper/scsi']\n{driver}")
+    def start(command):
+        cluster = VmCluster(lab, "", driver="members = ['/dev/mapper/scsi']\n")
+        cluster.command = command
         guest.spawn("multipathd", "exec multipathd -d")
         cluster.configure(guest, timing=STORAGE_TIMINGS)
         cluster.start()
@@ -140,11 +143,11 @@ def test_short_timings_lower_the_command_timeout(lab):
     guest = lab["node1"]
     lab.reset()
     shell(guest, UNSAFE_HOST + SCSI)
-    start("").until(is_lowered, "the daemon lowers a new member's timeout")
+    start(VmCluster.command).until(is_lowered, "the daemon lowers a new member's timeout")
 
     lab.reset()
     shell(guest, UNSAFE_HOST + SCSI)
-    cluster = start("error_gate = false\n")  # Without gates, only the cure lowers it.
+    cluster = start(UNGATED_DAEMON)  # Without gates, only the cure lowers it.
     assert "command timeout of 30000 ms" in str(mdcadm(guest, "--doctor", 2)["findings"])
     guest.run("mdcadm --doctor --fix --yes", check=False, timeout_s=TIMEOUT_S)
     assert is_lowered() and "device_timeout_ms = 8000" in guest.read_text("/etc/mdcluster.toml")

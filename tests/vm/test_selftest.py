@@ -18,7 +18,7 @@ def test_stock_kernels_pass(lab: Lab) -> None:
 
     assert done.rc == 0, done.out
     assert told["kernel"] == lab.kernels[0].version
-    assert [check["passed"] for check in told["checks"]] == [True] * 6
+    assert [check["passed"] for check in told["checks"]] == [True] * 7
 
 
 def test_the_self_test_leaves_nothing_behind(lab: Lab) -> None:
@@ -28,19 +28,17 @@ def test_the_self_test_leaves_nothing_behind(lab: Lab) -> None:
 
     text = node.run(COMMAND, timeout_s=180).out
 
-    assert [line.split()[0] for line in text.splitlines()] == ["ok"] * 6
+    assert [line.split()[0] for line in text.splitlines()] == ["ok"] * 7
     assert node.run("losetup -a; dmsetup ls; ls /tmp /sys/block").out == before
 
 
-def test_without_dmsetup_it_says_what_was_not_tried(lab: Lab) -> None:
+def test_without_dmsetup_it_does_not_pass(lab: Lab) -> None:
     node = lab["node1"]
     node.run("mount -o bind /dev/null /usr/sbin/dmsetup")  # This makes dmsetup non-executable.
     done = node.run(COMMAND, timeout_s=180, check=False)
     node.run("umount /usr/sbin/dmsetup")
 
-    assert done.rc == 0, done.out
-    assert "skipped failed writes wait: dmsetup is not installed" in done.out
-    assert [line.split()[0] for line in done.out.splitlines()].count("ok") == 4
+    assert done.rc == 1 and "install dmsetup" in done.out
 
 
 def test_a_kernel_that_lets_failing_writes_through_does_not_pass(lab: Lab) -> None:

@@ -11,7 +11,7 @@ DISK = "/dev/mapper/d1"
 DRIVER = """
 from pathlib import Path
 from mdcluster.md.kernel.selftest.start_trial import KernelStartTrial
-print(KernelStartTrial(Path("/run/mdcluster"), has_gates=True).problem([1, 10]) or "", end="")
+print(KernelStartTrial(Path("/run/mdcluster")).problem([1, 10]) or "", end="")
 """
 MEMBER = f"""
 from mdcluster.members.write_trial import try_writing

@@ -107,13 +107,6 @@ def _settings_cures(texts: Mapping[HostSession, str], timeout_ms: int) -> Iterat
         )
         cure = _settings_cure(text, hosts, {"timing": {"device_timeout_ms": timeout_ms}})
         yield cure._replace(is_required=True)
-    drivers = {host: one.driver for host, one in settings.items()}
-    if hosts := [x for x, one in drivers.items() if one.kind == "kernel" and not one.error_gate]:
-        text = (
-            "turn [driver] error_gate on, so that a failing path loses no write; you must then "
-            "restart mdclusterd, on one host at a time"
-        )
-        yield _settings_cure(text, hosts, {"driver": {"error_gate": True}})
 
 
 def _settings_cure(text: str, hosts: Sequence[HostSession], changes: TomlTable) -> _Cure:

@@ -85,6 +85,7 @@ class KernelArray:
     `kernel_name` names an array that is already running. `notes_dir` is the directory of the
     takeover files, `root` is /sys and `dev` is /dev. `gates=None` disables error gates."""
 
+    metadata_type = METADATA_TYPE
     _adds_bitmap_after_start = False  # Linux 6.18 and newer accept a bitmap only after the start.
     # Members that are not in sync, with their paths. They are attached after the bitmap is added.
     _deferred_members: tuple[tuple[Member, str], ...] = ()
@@ -196,7 +197,7 @@ class KernelArray:
 
     def _configure(self) -> None:
         state, put = self.md.state, self.md.dir.write
-        put("metadata_version", f"external:{METADATA_TYPE}")
+        put("metadata_version", f"external:{self.metadata_type}")
         needs_header = not self.md.read_only and not (self.md.dir.path / "bitmap").is_dir()
         self._adds_bitmap_after_start = needs_header and state.writes_bitmap
         if needs_header:  # With the default version, 0.90, md fixes the location of the bitmap.

@@ -1,5 +1,6 @@
 """Prepare rounds, and the reads and writes of the members' metadata."""
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
@@ -24,6 +25,7 @@ class DiskEffects:
     _ownership: OwnershipGuard
     _copy_checks: CopyChecks
     _reservations: MemberReservations | None
+    _start_problem: Callable[[], Awaitable[str | None]]  # why this host can start no array
 
     def handlers(self) -> Handlers:
         return {
@@ -94,6 +96,10 @@ class DiskEffects:
         ):
             return events.Prepared(effect.op, str(why), (), ())
         result = await self._disks.verifier.prepare(effect.claims, named=effect.paths_are_local)
+        # Every start begins with this round, so a refusal here leaves nothing to undo. The writer
+        # still needs this node's view of the members, to recognise another node's old copies.
+        if not (reshape or self._run.is_running(array)) and (unfit := await self._start_problem()):
+            return events.Prepared(effect.op, unfit, result.found, result.missing)
         targets = {claim.device: claim.path for claim in effect.claims if claim.nonce}
         if (
             targets

@@ -54,6 +54,7 @@ class Executor:
         header_poller: HeaderPoller,
         saver_for_repair: Callable[[ArrayId], SaveOverwritten],
         may_skip_blank: Callable[[], bool],
+        start_problem: Callable[[], Awaitable[str | None]],
     ) -> None:
         self._fencing = fencing
         self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
@@ -66,7 +67,7 @@ class Executor:
         self._effect_handlers: Handlers = {
             **self._ownership.handlers(),
             **self._commits.handlers(),
-            **DiskEffects(run, driver, disks, *guards).handlers(),
+            **DiskEffects(run, driver, disks, *guards, start_problem).handlers(),
             **SuspensionEffects(run, driver).handlers(),
             **SyncEffects(
                 run, driver, disks, header_poller, saver_for_repair, may_skip_blank

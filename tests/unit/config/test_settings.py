@@ -400,3 +400,9 @@ def test_a_doubtful_abort_is_trusted_only_on_named_disks():
     assert [*map(parsed, ("true", "false", "['/dev/a']"))] == [None, False, ("/dev/a",)]
     with pytest.raises(SettingsError, match="single disks"):
         parsed("['/dev/sd*']")
+
+
+def test_error_gates_cannot_be_switched_off():
+    assert parse_settings("[driver]\nerror_gate = true") == parse_settings("")
+    with pytest.raises(SettingsError, match=r":2:.*always have error gates; remove this line"):
+        parse_settings("[driver]\nerror_gate = false")

@@ -16,7 +16,6 @@ from tests.support.fence_settings import AGENT, KERNEL, WATCHDOG
 def warnings(tmp_path, monkeypatch):
     monkeypatch.setattr(host, "ROOT", tmp_path)
     monkeypatch.setattr(host, "kernel_version", lambda: (6, 12))
-    monkeypatch.setattr(host, "has_multipath", lambda: True)
     monkeypatch.setattr(build, "systemd_property", lambda *_: "")
 
     def of(settings, files=(), mode=0o600):
@@ -32,13 +31,10 @@ def warnings(tmp_path, monkeypatch):
     return of
 
 
-def test_missing_error_gates_draw_a_warning(warnings, monkeypatch):
+def test_the_queue_timeout_draws_a_warning(warnings):
     timeout = "sys/module/dm_multipath/parameters/queue_if_no_path_timeout_secs"
-    assert "error_gate is off" in warnings("error_gate = false")
     assert "set it to 0" in warnings("", {timeout: "30"})
     assert warnings("", {timeout: "0"}) == ""
-    monkeypatch.setattr(host, "has_multipath", lambda: False)
-    assert "no dm-multipath" in warnings("")
 
 
 def test_a_kernel_that_panics_on_warnings_draws_a_warning(warnings):

@@ -83,7 +83,6 @@ def test_a_risk_that_health_does_not_show_yet_is_advice():
 def test_a_host_with_every_fault(tmp_path, monkeypatch):
     monkeypatch.setattr(host, "ROOT", tmp_path)
     monkeypatch.setattr(host, "kernel_version", lambda: (99, 0))
-    monkeypatch.setattr(host, "has_multipath", lambda: True)
     monkeypatch.setattr(host, "likely_members", lambda _: ["/dev/x"])
     monkeypatch.setattr(checks, "command_timeout_ms", lambda _: 180_000)
     settings = parse_settings(f"[paths]\nstate_dir = '{tmp_path}'\n{KERNEL}")

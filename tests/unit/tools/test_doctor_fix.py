@@ -204,11 +204,11 @@ def test_a_failed_cure_leaves_no_file_and_stops_no_other(host, capsys):
 
 
 def test_the_settings_file_is_cured(host):
-    toml = f"{host.toml}# mine\nerror_gate = false\n"
+    toml = f"{host.toml}# mine\n"
     host.put({"mdcluster.toml": toml, "sys/disk/queue/io_timeout": "180000"})
     assert fix("--yes") == 0 and "--reload" in host.commands
     settings = host.local.settings
-    assert (settings.driver.error_gate, settings.timing.device_timeout_ms) == (True, 180_000)
+    assert settings.timing.device_timeout_ms == 180_000
     assert "# mine" in host.local.read(ConfigFile.SETTINGS)
 
 

@@ -35,7 +35,7 @@ def _restart(made: BenchCluster, side: str) -> None:
     made.close_clients()
     made.stop(guest.name)
     made.forget_all()
-    made.driver = "" if side == WITH else gates.NO_GATES
+    made.command = BenchCluster.command if side == WITH else gates.UNGATED_DAEMON
     made.start_all()
 
 

@@ -48,7 +48,8 @@ def _start_anew(made: BenchCluster, pythons: Mapping[str, Sequence[str]]) -> Non
     """Restart all daemons with empty state, as the older release may not read the new journals."""
     made.close_clients()
     made.lab.each(lambda guest: made.stop(guest.name))
-    made.lab.each(lambda guest: guest.run("rm -rf /var/lib/mdcluster/*"))
+    erase = "find /var/lib/mdcluster -mindepth 1 ! -name self-test.json -delete"
+    made.lab.each(lambda guest: guest.run(erase))
     made.forget_all()
     made.use_keys()  # The older release does not know `[network]`.
     made.lab.each(made.configure)

@@ -74,7 +74,8 @@ class NewCluster(Mdcluster):
 
     def stop(self):
         super().stop()
-        self.lab.each(lambda guest: guest.run("rm -rf /var/lib/mdcluster/* /run/mdcluster/*"))
+        erase = "find /var/lib/mdcluster -mindepth 1 ! -name self-test.json -delete"
+        self.lab.each(lambda guest: guest.run(f"{erase}; rm -rf /run/mdcluster/*"))
         _wipe(self.lab)
 
 

@@ -86,7 +86,7 @@ class ErrorGateRig:
         if gated != self.gated:
             if cluster.daemons:
                 assert cluster.stop(self.guest.name) == 0
-            cluster.driver = "" if gated else gates.NO_GATES
+            cluster.command = type(cluster).command if gated else gates.UNGATED_DAEMON
             cluster.start_all()
         self.gated, self.level = gated, level
         self._create()

@@ -3,8 +3,8 @@
 import re
 
 GATE_PREFIX = "mdcluster-gate-"
-NO_GATES = "error_gate = false\n"
-"""The line in the `[driver]` table of the settings that disables error gates."""
+UNGATED_DAEMON = ("python", "-m", "tests.vm.cluster.ungated_daemon")
+"""The `command` of a cluster without error gates."""
 
 
 def md_devices(guest, array="data"):

@@ -67,7 +67,7 @@ class Host:
                 self.guest.boot()
                 self._prepare(self)
             if self.erases_state:
-                self.guest.run(f"rm -r {STATE_DIR}/* && sync")
+                self.guest.run(f"find {STATE_DIR} -mindepth 1 ! -name self-test.json -delete; sync")
                 self.erases_state = False
             self.process = self.guest.spawn("mdclusterd", self.command)
 

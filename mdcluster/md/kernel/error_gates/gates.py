@@ -33,7 +33,6 @@ from mdcluster.md.kernel.error_gates.state import (
     Reachability,
 )
 from mdcluster.md.kernel.linux import dm, dm_events
-from mdcluster.md.kernel.linux.sysfs import SYS
 from mdcluster.md.results import DriverError
 from mdcluster.scheduling.scheduler import Routine
 from mdcluster.scheduling.workers import monotonic_ms
@@ -48,7 +47,7 @@ _PASS_END_WAIT_S: Final = 10.0
 _GUARD_RETRY_S: Final = 1.0
 _REPARK_INTERVAL_MS: Final = 1000
 _FAILED_REPARK_INTERVAL_MS: Final = 60_000
-MODULES: Final = ("dm_multipath", "dm_round_robin", "dm_delay", "dm_mirror")
+MODULES: Final = ("dm_multipath", "dm_round_robin", "dm_delay", "dm_log", "dm_mirror")
 
 
 class Disk(NamedTuple):
@@ -62,14 +61,8 @@ ListMirrors = Callable[[], Sequence[Sequence[Disk]]]
 """A function that lists, for each part of a member's data, the other disks that have a copy."""
 
 
-def has_multipath() -> bool:
-    """Return whether this kernel supports error gates, without loading any module."""
-    return (SYS / "module/dm_multipath").exists() or _modprobe("--dry-run")
-
-
-def _modprobe(*arguments: str) -> bool:
-    command = [system_program("modprobe"), "--all", *arguments, *MODULES]
-    return run_program(command, timeout_s=30).returncode == 0
+def _modprobe() -> None:
+    run_program([system_program("modprobe"), "--all", *MODULES], timeout_s=30)
 
 
 def is_reachable(disk: Disk) -> bool:

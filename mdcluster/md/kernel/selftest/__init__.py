@@ -1,1 +1,1 @@
-"""Trials of this host's kernel, for `mdclusterd --self-test` and for the forecast."""
+"""Trials of this host's kernel, before its first writable array and for the forecast."""

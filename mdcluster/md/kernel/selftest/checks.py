@@ -1,30 +1,35 @@
 """`mdclusterd --self-test`: checks that this kernel's md behaves as the driver requires.
 
 The checks need root. They build their own `KernelArray` on loop devices over temporary files, and
-touch nothing else.
+touch nothing else. A daemon runs them once for each kernel (`daemon/monitors/kernel_fitness.py`).
 """
 
 import json
 import os
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from mdcluster.core.model.array import BitmapMode, SyncKind
 from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.device.array_device import DEV
 from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.driver.arrays import MODULES
-from mdcluster.md.kernel.error_gates.gates import ErrorGates, has_multipath
+from mdcluster.md.kernel.error_gates.gates import MODULES as GATE_MODULES
+from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePolicy
+from mdcluster.md.kernel.linux.sysfs import SYS
 from mdcluster.md.kernel.selftest.fixtures import (
     BITMAP_CHUNK_SECTORS,
     BLOCK,
     DATA_OFFSET_SECTORS,
     SLOT_OFFSET_SECTORS,
+    TOOLS,
+    TRIAL_NAME,
     Fault,
     ParallelWrites,
     TrialDisks,
@@ -33,6 +38,8 @@ from mdcluster.md.kernel.selftest.fixtures import (
     run_tool,
     trial_state,
 )
+from mdcluster.md.kernel.selftest.leftovers import remove_leftovers
+from mdcluster.md.kernel.selftest.record import SelfTestRecord, running_kernel, write_record
 from mdcluster.md.kernel.sync.operation import KernelSync
 from mdcluster.md.results import ArrayBusyError, DriverError
 from mdcluster.md.scrub import ScrubRun
@@ -56,14 +63,12 @@ FAILING_OFFSETS: Final = range(0, FAILING_WRITE_COUNT * CHUNK_BYTES, CHUNK_BYTES
 
 @dataclass(frozen=True, slots=True)
 class CheckOutcome:
-    """The result of one check. `passed` is None if the check was skipped."""
-
     check: str
-    passed: bool | None
+    passed: bool
     detail: str
 
     def __str__(self) -> str:
-        word = {True: "ok", False: "FAILED", None: "skipped"}[self.passed]
+        word = "ok" if self.passed else "FAILED"
         return f"{word:8}{self.check}: {self.detail}"
 
 
@@ -71,27 +76,40 @@ class HungOutcome(CheckOutcome):
     """The result of a check that never returned. md is stuck, so no further check can run."""
 
 
+class UnsafeOutcome(CheckOutcome):
+    """The result of a check that has seen a fault. Other failures may be due to a slow host."""
+
+
 class UnexpectedBehaviourError(DriverError):
-    """md does not behave as the driver requires."""
+    """md has done what it must never do. No timeout raises this error."""
+
+
+class _TrialKernelArray(KernelArray):
+    metadata_type = TRIAL_NAME  # A daemon refuses to start beside an unknown cluster array.
 
 
 def self_test() -> Iterator[CheckOutcome]:
     if why := _missing_prerequisite():
         yield CheckOutcome("ground", False, why)
         return
-    for name, check, injects_errors in CHECKS:
-        if injects_errors and not is_installed("dmsetup"):
-            yield CheckOutcome(
-                name, None, "dmsetup is not installed, so disk errors cannot be injected"
-            )
-            continue
-        if check is gate_holds_errors and not has_multipath():
-            yield CheckOutcome(name, None, "this kernel has no dm-multipath; members get no gates")
-            continue
-        outcome = _run_with_timeout(name, check, breakable=is_installed("dmsetup"))
+    start_call(_try_removing_leftovers).wait(CHECK_LIMIT_S)
+    for name, check, gated in CHECKS:
+        outcome = _run_with_timeout(name, check, gated=gated)
         yield outcome
         if isinstance(outcome, HungOutcome):
             return
+
+
+def _try_removing_leftovers() -> None:
+    with suppress(DriverError, OSError, ValueError):  # Another test may be removing them too.
+        remove_leftovers()
+
+
+def record_verdict(state_dir: Path, outcomes: Sequence[CheckOutcome]) -> None:
+    """Store a pass or a fault, or raise OSError. After any other result, the old record stands."""
+    faults = (f"{x.check}: {x.detail}" for x in outcomes if isinstance(x, UnsafeOutcome))
+    if (fault := next(faults, None)) or passed(outcomes):
+        write_record(state_dir, SelfTestRecord(running_kernel(), fault))
 
 
 def as_json(outcomes: Iterable[CheckOutcome]) -> str:
@@ -107,30 +125,36 @@ def passed(outcomes: Iterable[CheckOutcome]) -> bool:
 def _missing_prerequisite() -> str | None:
     if os.geteuid() != 0:
         return "run as root: the test creates arrays on loop devices"
-    if not is_installed("losetup"):
-        return "losetup is not installed; install util-linux"
+    if missing := [tool for tool in TOOLS if not is_installed(tool)]:
+        return f"install {' and '.join(missing)}, which the test needs"
     try:
         if is_installed("modprobe"):
-            run_tool("modprobe", "-a", *MODULES)
+            run_tool("modprobe", "-a", *MODULES, *GATE_MODULES)
     except DriverError as error:
-        return f"this kernel has no md with raid1 and raid10: {error}"
+        return f"install the kernel's missing modules: {error}"
     return None
 
 
 Check = Callable[["TrialArray"], str]
 
 
-def _run_with_timeout(name: str, check: Check, *, breakable: bool) -> CheckOutcome:
+def _run_with_timeout(name: str, check: Check, *, gated: bool) -> CheckOutcome:
     """Run a check in a thread with a time limit, since a faulty kernel may never return."""
     late = f"md did not respond within {CHECK_LIMIT_S:g} s; restart this host"
     found: list[CheckOutcome] = [HungOutcome(name, False, late)]
 
     def work() -> None:
         try:
-            with _trial_array(breakable=breakable, gated=check is gate_holds_errors) as array:
-                found[0] = CheckOutcome(name, True, check(array))
+            with _trial_array(gated=gated) as array:
+                try:
+                    found[0] = CheckOutcome(name, True, check(array))
+                except UnexpectedBehaviourError as error:
+                    found[0] = UnsafeOutcome(name, False, str(error))
+        except UnexpectedBehaviourError as error:
+            found[0] = UnsafeOutcome(name, False, str(error))
         except (DriverError, OSError) as error:
-            found[0] = CheckOutcome(name, False, str(error))
+            if not isinstance(found[0], UnsafeOutcome):
+                found[0] = CheckOutcome(name, False, str(error))
 
     # The outcome is stored early, so that it counts even if the array's removal then hangs.
     start_call(work).wait(CHECK_LIMIT_S)
@@ -167,11 +191,11 @@ class TrialArray:
 
 
 @contextmanager
-def _trial_array(*, breakable: bool, gated: bool = False) -> Iterator[TrialArray]:
-    with tempfile.TemporaryDirectory(prefix="mdcluster-selftest-") as name:
+def _trial_array(*, gated: bool) -> Iterator[TrialArray]:
+    with tempfile.TemporaryDirectory(prefix=f"{TRIAL_NAME}-{os.getpid()}-") as name:
         folder = Path(name)
         sectors = DATA_OFFSET_SECTORS + SIZE_SECTORS
-        disks = TrialDisks(folder, DISK_COUNT, sectors, can_inject_faults=breakable)
+        disks = TrialDisks(folder, DISK_COUNT, sectors)
         gates = ErrorGates(GatePolicy(retry_ms=0), enabled=gated)
         try:
             array = TrialArray(disks, start(disks, folder, gates=gates))
@@ -195,7 +219,7 @@ def start(
 ) -> KernelArray:
     state = trial_state(size, level=level, disks=disks.count, name=f"trial{os.getpid()}")
     state = replace(state, bitmap=bitmap)
-    array = KernelArray(state, read_only=False, notes_dir=folder / "notes", gates=gates)
+    array = _TrialKernelArray(state, read_only=False, notes_dir=folder / "notes", gates=gates)
     array.assemble({m.device: disks.path(m.number) for m in state.members}, SLOT_OFFSET_SECTORS)
     array.run()
     array.admission.activate()
@@ -207,7 +231,7 @@ def start(
         raise UnexpectedBehaviourError("a write was acknowledged while the array was write-pending")
     array.admission.end_write_pending()
     if not first.join(TIMEOUT_S):
-        raise UnexpectedBehaviourError("`active` did not release the first write")
+        raise DriverError("`active` did not release the first write")
     return array
 
 
@@ -276,7 +300,7 @@ def suspended_range_blocks_writes(trial_array: TrialArray) -> str:
         raise UnexpectedBehaviourError("a write entered the suspended range")
     trial_array.suspend(0, 0)
     if not writes.join(TIMEOUT_S):
-        raise UnexpectedBehaviourError("a write stayed blocked after its range was resumed")
+        raise DriverError("a write stayed blocked after its range was resumed")
     return (
         f"suspending a range took {took_ms:.0f} ms; the write inside waited, the one outside did "
         "not"
@@ -344,6 +368,28 @@ def gate_holds_errors(array: TrialArray) -> str:
     )
 
 
+def guard_fails_writes(array: TrialArray) -> str:
+    """Check that a guard turns a failed write into an error for its gate, and then works again."""
+    gate, disks = array.second_member.gate, array.disks
+    assert gate is not None
+    guard = gate.device.guard
+    path = str(DEV / (SYS / "dev/block" / guard.path).resolve().name)
+    disks.set_faults(1, Fault(0, SLOT_OFFSET_SECTORS, writes_fail=True))
+    failing = ParallelWrites(path, [0], b"f" * BLOCK)
+    if not failing.join(TIMEOUT_S):
+        raise DriverError("the guard did not end a write that had failed")
+    if failing.acknowledged_offsets:
+        raise UnexpectedBehaviourError("the guard acknowledged a write that had failed")
+    disks.set_faults(1)
+    guard.reset()
+    retry = ParallelWrites(path, [0], b"g" * BLOCK)
+    if not (retry.join(TIMEOUT_S) and retry.acknowledged_offsets):
+        raise DriverError("the guard took no write after its reset")
+    if disks.read_image(1, 0, BLOCK) != b"g" * BLOCK:
+        raise UnexpectedBehaviourError("the guard acknowledged a write that the member lacks")
+    return "a failed write returned an error; after a reset, the next one reached the member"
+
+
 def _await_failure(array: TrialArray) -> None:
     array.array.md.wait_until(
         lambda: bool(array.array.table.pending_failure()),
@@ -366,9 +412,7 @@ def _expect_blocked(trial_array: TrialArray, *batches: ParallelWrites) -> None:
         array.admission.end_write_pending()
         time.sleep(0.005)
     if left := FAILING_WRITE_COUNT - sum(len(writes.acknowledged_offsets) for writes in batches):
-        raise UnexpectedBehaviourError(
-            f"{left} writes did not succeed after the member was unblocked"
-        )
+        raise DriverError(f"{left} writes did not succeed after the member was unblocked")
     if any(trial_array.read_data(0, offset, BLOCK) != b"f" * BLOCK for offset in FAILING_OFFSETS):
         raise UnexpectedBehaviourError("an acknowledged write is missing on the working member")
 
@@ -378,7 +422,8 @@ CHECKS: Final[tuple[tuple[str, Check, bool], ...]] = (
     ("frozen stays frozen", frozen_stays_frozen, False),
     ("holds hold", suspended_range_blocks_writes, False),
     ("marked is copied", marked_chunks_are_copied, False),
-    ("failed writes wait", failed_writes_wait, True),
+    ("failed writes wait", failed_writes_wait, False),
     ("error gate", gate_holds_errors, True),
+    ("guard", guard_fails_writes, True),
 )
-"""For each check: its name, its function, and whether it injects disk errors."""
+"""For each check: its name, its function, and whether its array has error gates."""

@@ -1,7 +1,7 @@
 """Fixtures for the self-test: disks that fail on demand, and parallel writes.
 
-Each disk is a loop device over a sparse file. If dmsetup is installed, a device-mapper device above
-the loop device makes chosen ranges fail or respond slowly. Only these files are written.
+Each disk is a loop device over a sparse file. A device-mapper device above the loop device can
+make chosen ranges fail or respond slowly. Only these files are written.
 """
 
 import mmap
@@ -27,6 +27,9 @@ BLOCK: Final = 4096
 DATA_OFFSET_SECTORS: Final = 2048
 SLOT_OFFSET_SECTORS: Final = 1024
 BITMAP_CHUNK_SECTORS: Final = 128
+TRIAL_NAME: Final = "mdcluster-trial"
+"""The metadata type of trial arrays, and the start of the names of their disks and folders."""
+TOOLS: Final = ("losetup", "dmsetup")
 TOOL_TIMEOUT_S: Final = 30.0
 PATH: Final = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 
@@ -63,7 +66,7 @@ class TrialDisks:
         self.sectors = sectors
         self.can_inject_faults = can_inject_faults
         self._folder = folder
-        self._dm_name_prefix = f"mdcluster-trial-{os.getpid()}"
+        self._dm_name_prefix = f"{TRIAL_NAME}-{os.getpid()}"
         self._loops: list[str] = []
         self._dm_tables: dict[str, str] = {}
         try:

@@ -27,10 +27,8 @@ _LOADED_MODULES: Final = Path("/proc/modules")
 
 
 class KernelStartTrial:
-    def __init__(
-        self, run_dir: Path, *, has_gates: bool, root: Path = SYS, dev: Path = DEV
-    ) -> None:
-        self._run_dir, self._has_gates, self._root, self._dev = run_dir, has_gates, root, dev
+    def __init__(self, run_dir: Path, *, root: Path = SYS, dev: Path = DEV) -> None:
+        self._run_dir, self._root, self._dev = run_dir, root, dev
         self._built_in: set[str] = set()  # sysfs does not show every such module
 
     def problem(self, levels: Collection[int]) -> str | None:
@@ -39,10 +37,7 @@ class KernelStartTrial:
             load_md(self._root)
             for module in (f"raid{level}" for level in sorted(levels)):
                 self._load(module)
-            if self._has_gates:
-                for module in GATE_MODULES:
-                    self._load(module)
-                DmDevice(_SCRATCH_NAME).exists()  # This sends an ioctl to the control device.
+            self.load_gates()
             os.close(os.open(self._root / PARAMETERS / "new_array", os.O_WRONLY | os.O_CLOEXEC))
             self._try_link()
         except DriverError as error:
@@ -56,6 +51,12 @@ class KernelStartTrial:
             return f"no file can be written in {self._run_dir}: {error.strerror}"
         return None
 
+    def load_gates(self) -> None:
+        """Raise DriverError if no error gate could be made."""
+        for module in GATE_MODULES:
+            self._load(module)
+        DmDevice(_SCRATCH_NAME).exists()  # This sends an ioctl to the control device.
+
     def _load(self, module: str) -> None:
         folder = self._root / "module" / module
         if module in self._built_in or folder.exists():
@@ -68,7 +69,7 @@ class KernelStartTrial:
         ran = run_program([modprobe, module], timeout_s=_MODPROBE_TIMEOUT_S)
         if ran.returncode:
             why = " ".join(ran.stderr.split()) or f"modprobe exited with code {ran.returncode}"
-            raise DriverError(f"the kernel module {module} cannot be loaded: {why}")
+            raise DriverError(f"the kernel module {module} cannot be loaded: {why}; install it")
         if not folder.exists():
             self._built_in.add(module)
 

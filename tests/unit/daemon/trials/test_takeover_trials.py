@@ -153,9 +153,9 @@ def kernel(tmp_path, monkeypatch):
     (tmp_path / "dev/control").touch()
     monkeypatch.setattr(dm, "fcntl", SimpleNamespace(ioctl=failing(errno.ENXIO)))
 
-    def trial(*, has_gates=True):
+    def trial():
         places = {"root": tmp_path / "sys", "dev": tmp_path / "dev"}
-        return start_trial.KernelStartTrial(tmp_path / "run", has_gates=has_gates, **places)
+        return start_trial.KernelStartTrial(tmp_path / "run", **places)
 
     return trial
 
@@ -169,24 +169,24 @@ def test_the_kernel_trial_loads_each_module_once_and_leaves_no_file(kernel, tmp_
 
 
 @pytest.mark.parametrize(
-    ("created", "removed", "expected", "needs_gates"),
+    ("created", "removed", "expected"),
     [
-        ("bin/refuses-raid10", "", "raid10 cannot be loaded: Key was rejected", False),
-        ("bin/refuses-md_mod", "sys/module/md_mod/parameters/new_array", "md_mod cannot", False),
-        ("bin/refuses-dm_round_robin", "", "dm_round_robin cannot be loaded", True),
-        ("", "dev/control", "control: No such file", True),
-        ("", "sys/module/md_mod/parameters/new_array", "new_array cannot be written", False),
-        ("dev/md", "", "dev/md cannot be written", False),
-        ("run", "run", "no file can be written in", False),
+        ("bin/refuses-raid10", "", "raid10 cannot be loaded: Key was rejected"),
+        ("bin/refuses-md_mod", "sys/module/md_mod/parameters/new_array", "md_mod cannot"),
+        ("bin/refuses-dm_round_robin", "", "dm_round_robin cannot be loaded"),
+        ("bin/refuses-dm_mirror", "", "dm_mirror cannot be loaded"),
+        ("", "dev/control", "control: No such file"),
+        ("", "sys/module/md_mod/parameters/new_array", "new_array cannot be written"),
+        ("dev/md", "", "dev/md cannot be written"),
+        ("run", "run", "no file can be written in"),
     ],
 )
-def test_a_defect_of_the_kernel_driver(kernel, tmp_path, created, removed, expected, needs_gates):
+def test_a_defect_of_the_kernel_driver(kernel, tmp_path, created, removed, expected):
     if removed:
         (os.rmdir if (tmp_path / removed).is_dir() else os.remove)(tmp_path / removed)
     if created:
         (tmp_path / created).touch()
     assert expected in kernel().problem([1, 10])
-    assert bool(kernel(has_gates=False).problem([1, 10])) != needs_gates
 
 
 # --- the members -----------------------------------------------------------------------------

@@ -649,6 +649,17 @@ async def test_a_start_round_after_the_stop_starts_the_array(rig: Rig) -> None:
     assert rig.driver.running
 
 
+async def test_an_unfit_host_refuses_only_the_rounds_of_arrays_that_it_does_not_run(rig):
+    parts = rig.driver, rig.members, FakeArrays(rig.driver), rig.fencing
+    rig.executor = make_executor(*parts, rig._feed, rig._on_fatal_error, start_problem="unfit")
+    claims, rig.driver.running = (DeviceClaim(DEVICE, "/dev/a", b""),), False
+    rig.start(PrepareDevices(OP, ARRAY, claims, False))
+    await rig.wait_for_events(Prepared(OP, "unfit", (), ()))
+    rig.driver.running = True
+    rig.start(PrepareDevices(OP + 1, ARRAY, claims, False))
+    await rig.wait_for_events(Prepared(OP + 1, "", (), ()))
+
+
 async def test_a_reshape_is_refused_while_a_member_failure_is_pending(rig: Rig) -> None:
     """A committed reshape would deadlock: it waits for a failed write that waits for its apply."""
     await run_an_array(rig)

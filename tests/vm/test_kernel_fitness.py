@@ -1,0 +1,61 @@
+"""The daemon tests a new kernel by itself, inside its unit's sandbox."""
+
+import json
+
+import pytest
+
+from tests.vm.cluster import host_files
+from tests.vm.cluster.harness import VmCluster
+
+LAB = host_files.LAB
+RECORD = "/var/lib/mdcluster/self-test.json"
+QUEUE_TIMEOUT = "/sys/module/dm_multipath/parameters/queue_if_no_path_timeout_secs"
+TRIAL_DEVICES = "(losetup -a; dmsetup ls; ls /sys/block /dev/md) | grep 'trial\\|gate'"
+WRITE = "dd if=/dev/zero of=/dev/md/data bs=4k count=1 oflag=direct"
+
+
+def kill_self_test(node, when):
+    start = "mdclusterd --self-test >/dev/null 2>&1 &"
+    node.run(f"{start} until {when}; do sleep 0.05; done; kill -9 $!", timeout_s=60)
+    assert node.run(TRIAL_DEVICES).lines
+
+
+@pytest.fixture
+def node(lab):
+    node = lab["node1"]
+    host_files.install(node)
+    VmCluster(lab, "", driver='members = ["/dev/mapper/d?"]\n').configure(node)
+    return node
+
+
+def test_a_new_kernel_is_tested_before_the_daemon_is_ready(node):
+    node.run(f"rm {RECORD}")
+    kill_self_test(node, "grep -qs blocked /sys/block/md_trial*/md/dev-*/state")
+    kill_self_test(node, "dmsetup status --target multipath | grep -q ' F [0-9]'")
+
+    node.run(f"echo 30 >{QUEUE_TIMEOUT}; systemctl start mdclusterd", timeout_s=120)
+    record = json.loads(node.read_text(RECORD))
+    assert record["fault"] is None and node.read_text(QUEUE_TIMEOUT) == "0\n"
+    assert not node.run(TRIAL_DEVICES, check=False).lines
+
+
+def test_no_test_and_no_verdict_holds_up_a_running_array(node):
+    record = json.loads(node.read_text(RECORD))
+    node.run("systemctl start mdclusterd", timeout_s=60)
+    node.run("mdcadm -CR data -l1 -n2 --assume-clean /dev/mapper/d1 /dev/mapper/d2", timeout_s=60)
+
+    # As after an upgrade, there is no record. The second restart interrupts the test.
+    node.run(
+        f"rm {RECORD}; systemctl restart mdclusterd; {WRITE}; test ! -e {RECORD}", timeout_s=60
+    )
+    node.run("until ls /sys/block | grep -q trial; do sleep 0.1; done", timeout_s=60)
+    node.run(f"systemctl restart mdclusterd; {WRITE}; test ! -e {RECORD}", timeout_s=60)
+    node.run(f"until test -e {RECORD}; do {WRITE} || exit; sleep 0.5; done", timeout_s=120)
+    assert node.run(f"{TRIAL_DEVICES} | grep trial", check=False).lines == []
+
+    node.write_text(RECORD, json.dumps(record | {"fault": "it slips"}))
+    node.run(f"systemctl restart mdclusterd; {WRITE} && mdcadm --stop data", timeout_s=60)
+    refused = node.run("mdcadm --assemble data", timeout_s=60, check=False)
+    assert not refused.ok and "failed the self-test (it slips)" in refused.err
+    node.write_text(RECORD, json.dumps(record))
+    node.run(f"until mdcadm --assemble data; do sleep 1; done; {WRITE}", timeout_s=60)
