@@ -25,6 +25,7 @@ from mdcluster.core.model.cluster import ClusterState, array_states, is_cluster_
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.daemon.checks.fencing import fencing_dangers
 from mdcluster.daemon.checks.kernel import kernel_dangers
+from mdcluster.daemon.checks.volume_groups import autoactivation_dangers
 from mdcluster.daemon.checks.write_caches import cache_dangers
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
 from mdcluster.runtime.journal.store import StoreError, read_entries
@@ -51,6 +52,7 @@ CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = (
     lambda node: fencing_dangers(
         node.settings, node.cluster_file, node.own_node.name, _paths_of_members(node)
     ),
+    lambda node: autoactivation_dangers(node.arrays),
 )
 
 
