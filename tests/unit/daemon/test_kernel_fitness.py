@@ -145,3 +145,22 @@ async def test_the_dangers_of_a_kernel(host, monkeypatch):
     assert "boot another kernel" in dangers()
     write_record(host.root, PASS)
     assert dangers() == ""
+
+
+@pytest.mark.parametrize(
+    ("state", "flags", "below", "is_danger"),
+    [
+        ("active", "in_sync", "mpatha", True),
+        ("active", "in_sync", "mdcluster-gate-8_16", False),
+        ("active", "faulty", "mpatha", False),
+        ("readonly", "in_sync", "mpatha", False),
+    ],
+)
+def test_an_array_without_gates_is_a_danger(tmp_path, monkeypatch, state, flags, below, is_danger):
+    monkeypatch.setattr(kernel, "ROOT", tmp_path)
+    (md := tmp_path / "sys/block/md_data/md").joinpath("dev-dm-1/block/dm").mkdir(parents=True)
+    files = {"metadata_version": "external:mdcluster", "array_state": state}
+    files |= {"dev-dm-1/slot": "0", "dev-dm-1/state": flags, "dev-dm-1/block/dm/name": below}
+    for name, text in files.items():
+        (md / name).write_text(text)
+    assert any("md_data runs without" in text for text in kernel._ungated_arrays()) is is_danger
