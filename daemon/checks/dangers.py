@@ -23,6 +23,7 @@ from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, array_states, is_cluster_entry
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.daemon.checks.failovers import nested_mounts
 from mdcluster.daemon.checks.fencing import fencing_dangers
 from mdcluster.daemon.checks.kernel import kernel_dangers
 from mdcluster.daemon.checks.volume_groups import autoactivation_dangers
@@ -53,6 +54,7 @@ CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = (
         node.settings, node.cluster_file, node.own_node.name, _paths_of_members(node)
     ),
     lambda node: autoactivation_dangers(node.arrays),
+    lambda node: nested_mounts(node.cluster, node.arrays),
 )
 
 
