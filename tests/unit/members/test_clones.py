@@ -153,12 +153,15 @@ def test_the_resync_of_an_odd_raid10_does_not_overwrite_the_trusted_snapshot(cou
     assert "that a repair trusts" in importing.plan_import(images).risks[0]
 
 
-async def test_a_release_warns_of_a_distrusted_member(tmp_path):
+async def test_a_release_with_a_distrusted_member_needs_the_name_of_its_array(tmp_path):
     host, state, _ = await mirror(tmp_path)
     host.set_entry(kit.entry(replace(state, scrub=unfinished_repair(1)), 3))
     builder = request_builder(host.members, lambda: view(*host.members.access.arrays()))
-    (request,) = await builder.build_changes(Verb.RELEASE, verbs.ARGS[Verb.RELEASE]("p", "data"))
-    assert "without raid device 0" in request.warning
+    args = verbs.ReleaseArgs("p", "data", force=True)
+    with pytest.raises(RequestError, match="--action=repair --trust="):
+        await builder.build_changes(Verb.RELEASE, args)
+    (request,) = await builder.build_changes(Verb.RELEASE, args._replace(accept_risk=("data",)))
+    assert "raid device 0 has unrepaired damage" in request.warning
 
 
 async def test_the_advice_after_wipefs_is_accepted(tmp_path):
