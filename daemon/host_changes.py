@@ -1,18 +1,17 @@
 """Changes to the host: configuration files, systemd units and the watchdog's prerequisites."""
 
 import os
-import re
 import stat
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from glob import escape, iglob
+from glob import iglob
 from pathlib import Path
 from typing import Final
 
 from mdcluster.control.provision import CommandResult, SetupError
+from mdcluster.daemon.secret_files import private_mode
 from mdcluster.fence.build import systemd_property
-from mdcluster.fence.checks import SECRET_OPTION_PATTERN
 from mdcluster.host.files import Sync, replace_file
 from mdcluster.host.programs import run_program
 
@@ -47,25 +46,9 @@ def replace_with_backup(path: Path, text: str, *, private: bool = False) -> None
         if not backup.exists():
             os.link(path, backup)
     path.parent.mkdir(parents=True, exist_ok=True)
-    mode = _private_mode(mode) if private else mode
+    mode = private_mode(mode) if private else mode
     staged = f".mdcluster-{os.getpid()}"
     replace_file(path, data, Sync.ALL, mode=mode, owner=owner, staged_name=staged)
-
-
-def protect_secrets(settings_file: Path) -> None:
-    """Close the settings and their backups to other users, if they name a password or token."""
-    path = settings_file.resolve()
-    for file in (path, *path.parent.glob(f"{escape(path.name)}.*.bak")):
-        with suppress(FileNotFoundError):
-            # A backup need not be valid TOML, and a password in a comment is a password too.
-            keys = re.findall(r"([\w-]+)['\"]?\s*=", file.read_text(errors="replace"))
-            if any(map(SECRET_OPTION_PATTERN.search, keys)):
-                file.chmod(_private_mode(stat.S_IMODE(file.stat().st_mode)))
-
-
-def _private_mode(mode: int) -> int:
-    """Keep the group's access only if the administrator has already shut out all others."""
-    return mode & 0o700 if mode & stat.S_IRWXO else mode
 
 
 def watchdog_users(proc: Path = Path("/proc")) -> Iterator[tuple[str, str]]:

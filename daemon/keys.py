@@ -1,6 +1,5 @@
 """The keys that secure links between nodes: `--keygen`, checks during a reload, and warnings."""
 
-import ipaddress
 import json
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -8,6 +7,7 @@ from pathlib import Path
 from mdcluster.config.clusterips import ClusterFile, NodeLine
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.keystore import keygen
+from mdcluster.config.network import is_loopback
 from mdcluster.mesh.roster import PeerSpec, Roster
 
 
@@ -17,15 +17,7 @@ def print_key(state_dir: Path, *, rotate: bool, as_json: bool) -> None:
 
 
 def all_nodes_on_one_machine(file: ClusterFile) -> bool:
-    return all(_is_loopback(address.host) for node in file.nodes for address in node.addresses)
-
-
-def unencrypted_link_warnings(file: ClusterFile) -> Iterator[str]:
-    if not file.uses_keys and not all_nodes_on_one_machine(file):
-        yield (
-            "clusterips has no keys, so the mesh is neither authenticated nor encrypted; run "
-            "mdclusterd --keygen on each node and append the output to its line (SECURITY.md)"
-        )
+    return all(is_loopback(address.host) for node in file.nodes for address in node.addresses)
 
 
 def key_change_warnings(roster: Roster) -> Iterator[str]:
@@ -68,10 +60,3 @@ def check_reload(roster: Roster, new: ClusterFile, me: NodeLine, path: Path) -> 
                     "list the new key after it and reload all nodes first; to cut the node off, "
                     "write key=revoked"
                 )
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

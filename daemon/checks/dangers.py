@@ -23,6 +23,7 @@ from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, array_states, is_cluster_entry
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.daemon.checks import open_ports
 from mdcluster.daemon.checks.failovers import nested_mounts
 from mdcluster.daemon.checks.fencing import fencing_dangers
 from mdcluster.daemon.checks.kernel import kernel_dangers
@@ -48,6 +49,8 @@ class NodeFacts:
 
 # A check in a lower layer takes only what it needs, as in `lambda node: check(node.settings)`.
 CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = (
+    lambda node: open_ports.keyless_links(node.settings, node.cluster_file),
+    lambda node: open_ports.open_exports(node.settings),
     lambda node: cache_dangers(node.arrays, node.member_paths, node.cluster),
     lambda node: kernel_dangers(node.settings, is_spectator=node.own_node.spectator),
     lambda node: fencing_dangers(

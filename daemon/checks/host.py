@@ -8,6 +8,7 @@ from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.hazards import Hazard
+from mdcluster.daemon.secret_files import exposures, node_secrets
 from mdcluster.fence import checks
 from mdcluster.fence.build import host_fencing_problems
 from mdcluster.fence.hazards import host_hazards, watchdog_problems
@@ -33,9 +34,8 @@ def findings(
     curable = tuple(one for one in hazards if one is not Hazard.VIRTUAL)  # That one is advice.
     yield from errors(Topic.FENCING, *(f"{x}, or run {FIX}" for x in watchdog_problems(curable)))
     if fence.agent is not None:
-        yield from errors(
-            Topic.FENCING, *checks.agent_warnings(fence.agent, metadata, settings_file)
-        )
+        yield from errors(Topic.FENCING, *checks.agent_warnings(fence.agent, metadata))
+    yield from errors(Topic.KEYS, *exposures(node_secrets(settings, settings_file)))
     stall_ms = longest_stall_ms(settings, metadata, hazards=hazards)
     stalls = stall_warnings(stall_ms, fence.stall_limit_ms, ROOT, assume_stacks=assume_stacks)
     yield from warnings(Topic.TIMEOUTS, *stalls)

@@ -5,6 +5,7 @@ import ipaddress
 import os
 import socket
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,7 +24,7 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
 from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.reasons import Code
-from mdcluster.daemon import host_changes
+from mdcluster.daemon import host_changes, secret_files
 from mdcluster.daemon.provision import disks, remedies
 from mdcluster.fence.hazards import is_virtual_machine
 from mdcluster.host.files import decode_text, read_bounded
@@ -81,7 +82,17 @@ class LocalHost:
         if self.read(file) != expected:
             raise SetupError(f"{self._files[file]} has just changed; run the command again")
         host_changes.replace_with_backup(self._files[file], text, private=private)
-        host_changes.protect_secrets(self._files[ConfigFile.SETTINGS])
+        secret_files.close_to_others(self._secrets(self.settings))
+
+    def open_secrets(self, settings: str) -> list[str]:
+        """Return the secret files that other users have access to, given the planned settings."""
+        return [*map(str, secret_files.open_to_others(self._secrets(parse_settings(settings))))]
+
+    def close_secrets(self, settings: str) -> None:
+        secret_files.close_or_refuse([*self._secrets(parse_settings(settings))], lambda _: None)
+
+    def _secrets(self, settings: Settings) -> Iterator[Path]:
+        return secret_files.node_secrets(settings, self._files[ConfigFile.SETTINGS])
 
     def disks(self, patterns: list[str]) -> list[DiskInfo]:
         return [disks.describe(path) for path in candidate_paths(patterns)]
@@ -148,7 +159,6 @@ class LocalHost:
             raise SetupError(f"{error.refusal.cause}; to overwrite it, run {cure}") from None
 
     def check(self) -> None:
-        host_changes.protect_secrets(self._files[ConfigFile.SETTINGS])  # It may be unchanged.
         options = [f"--clusterips={self._files[ConfigFile.CLUSTERIPS]}"]
         options += [f"--config={self._files[ConfigFile.SETTINGS]}"]
         options += [f"--name={self._name}"] if self._name else []

@@ -22,6 +22,8 @@ class ProvisionOp(StrEnum):
     SURVEY = "survey"
     READ = "read"
     WRITE = "write"
+    OPEN_SECRETS = "open_secrets"
+    CLOSE_SECRETS = "close_secrets"
     DISKS = "disks"
     IS_EXECUTABLE = "is_executable"
     LISTEN = "listen"

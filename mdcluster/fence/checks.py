@@ -2,15 +2,11 @@
 
 import asyncio
 import re
-import stat
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from os.path import realpath
-from pathlib import Path
 
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.config.settings import Settings
-from mdcluster.core.model.cures import Cure
 from mdcluster.fence.agent.metadata import AgentMetadata, read_metadata
 from mdcluster.fence.reservations.commands import Lun, ReservationError
 from mdcluster.fence.reservations.registrations import devices_matching
@@ -26,9 +22,7 @@ def metadata_of(agent: AgentSettings | None) -> AgentMetadata:
     return found or AgentMetadata()
 
 
-def agent_warnings(
-    agent: AgentSettings, metadata: AgentMetadata, settings_file: Path | None
-) -> Iterator[str]:
+def agent_warnings(agent: AgentSettings, metadata: AgentMetadata) -> Iterator[str]:
     if refusal := metadata.why_unusable(agent):
         yield f"[fence.agent] {refusal}"
     if agent.verify and not metadata.has_status:
@@ -42,14 +36,6 @@ def agent_warnings(
             f"[fence.agent] deadline_ms = {agent.deadline_ms} kills {agent.command.name} before "
             f"its own timeouts end ({own_ms} ms): remove deadline_ms, or lower power_timeout"
         )
-    names = {name for options in (agent.options, *agent.nodes.values()) for name in options}
-    secrets = sorted(filter(SECRET_OPTION_PATTERN.search, names))
-    with suppress(OSError):
-        if secrets and settings_file and settings_file.stat().st_mode & stat.S_IROTH:
-            yield (
-                f"{settings_file} is world-readable and holds the fence agent's {secrets[0]}: "
-                f"{Cure((('chmod', '600', str(settings_file)),))}"
-            )
 
 
 def timeout_warnings(settings: Settings, members: Collection[str]) -> Iterator[str]:

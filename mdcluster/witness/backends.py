@@ -1,6 +1,5 @@
 """Selection of the witness's storage (disk or etcd), and its checks for `mdclusterd --check`."""
 
-import os
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
@@ -42,9 +41,6 @@ def quorum_warnings(settings: QuorumSettings, voters: int) -> Iterator[str]:
         if settings.disk:
             QuorumDisk(settings.disk).read()
             return
-        for path in filter(None, (settings.etcd_password_file, settings.etcd_key_file)):
-            if os.stat(path).st_mode & 0o004:
-                yield f"{path} is readable by all users; run chmod 600 on it"
         with closing(_open_etcd(settings, "check")) as etcd:
             etcd.probe()
     except (MdclusterError, OSError) as error:

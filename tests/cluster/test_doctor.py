@@ -112,7 +112,7 @@ def test_planted_faults_are_named(cluster):
         "warning settings a: changed, but not in force: policy.auto_re_add; restart mdclusterd",
         "warning witness b: the witness cannot be used",
         "error fencing b: the fence agent fails for a: it is reported as off while it runs",
-        "is world-readable and holds the fence agent's password",
+        f"error keys b: other users can read the secret in {b.config}",
         "warning settings : resync.speed_max_kib differs: 0 on a, b and 500 on c",
         "error settings c: the next start will fail",
         "error paths a,b,c: r: member number 1 cannot be read",

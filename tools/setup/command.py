@@ -32,7 +32,6 @@ def run(command: Command, output: Output) -> int:
             else:
                 _confirm(plan, command, output)
                 plan.cures = list(_accepted_cures(plan, command, output))
-                _check_required_cures(plan, command)
                 report["steps"] += [cure.text for cure in plan.cures]
                 _execute(plan, report, command, output)
     except SetupError as error:
@@ -82,7 +81,7 @@ def _confirm(plan: SetupPlan, command: Command, output: Output) -> None:
 
 
 def _accepted_cures(plan: SetupPlan, command: Command, output: Output) -> Iterator[SetupStep]:
-    """`--yes` alone accepts only the cures that safety needs. The others need `--fix` too."""
+    """`--yes` alone accepts none of these cures, as they can affect the hosts' other disks."""
     if not command.has("yes"):
         for cure in plan.cures:
             if (answer := output.ask(cure.text, "Apply this cure? (y/n) ")) is None:
@@ -91,21 +90,8 @@ def _accepted_cures(plan: SetupPlan, command: Command, output: Output) -> Iterat
                 yield cure
     elif command.has("fix"):
         yield from plan.cures
-    else:
-        yield from plan.required_cures
-        if len(plan.cures) > len(plan.required_cures):
-            which = "the other cures" if plan.required_cures else "the cures"
-            output.info(f"{which} are left out, because --fix is not given")
-
-
-def _check_required_cures(plan: SetupPlan, command: Command) -> None:
-    """`--doctor --fix` starts no daemon, so a cure that is declined there makes nothing worse."""
-    declined = [cure for cure in plan.required_cures if cure not in plan.cures]
-    if declined and command.action != "doctor":
-        raise SetupError(
-            "nothing was changed, because the cluster is unsafe without this cure: "
-            f"{declined[0].text}\naccept it when asked, or add --yes"
-        )
+    elif plan.cures:
+        output.info("the optional cures are left out, because --fix is not given")
 
 
 def _execute(plan: SetupPlan, report: dict[str, Any], command: Command, output: Output) -> None:

@@ -152,7 +152,7 @@ def _steps(
     yield from steps.prepare_watchdog(settings, hosts)
     yield SetupStep("write /etc/mdcluster.toml", write_settings)
     yield SetupStep("make the keys and write /etc/clusterips", write_clusterips)
-    yield SetupStep("check the files, then enable and start the services", start)
+    yield SetupStep("check the files, then enable and start the services", start, checks_hosts=True)
     yield steps.wait_for_join_step(hosts, settings)
 
 

@@ -1,4 +1,7 @@
-"""The cures in a plan: steps that change disks or host-wide settings, and so need consent."""
+"""The cures in a plan: steps that change disks, host-wide settings or the modes of secrets.
+
+A set-up applies the cures that safety needs as steps of its own. Each other cure needs consent.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -44,12 +47,13 @@ _TEXTS = {
         "as a fence"
     ),
 }
+_FOR_SAFETY = HostRemedy.GATE_TIMEOUT, HostRemedy.COMMAND_TIMEOUT, HostRemedy.WATCHDOG
 
 
 class _Cure(NamedTuple):
     step: SetupStep
     places: list[str]
-    is_required: bool = False  # Without it, a fence could be confirmed too early.
+    is_for_safety: bool = True  # Without it, data could be lost or a secret could leak.
 
 
 def offers_of(host: HostSession, settings: str, wwids: Sequence[str] = ()) -> Offers:
@@ -64,19 +68,45 @@ def add_cures(
     """Add the cures for the hosts' members and the disks `wwids`, given the planned settings."""
     answers = run_on_all(list(settings), lambda host: offers_of(host, settings[host], wwids))
     found = dict(zip(settings, answers, strict=True))
-    rows = plan.sections.setdefault("Cures", [])
     timeout_ms = max(one.command_timeout_ms for one in answers)
-    for step, places, is_required in (*_host_cures(found), *_settings_cures(settings, timeout_ms)):
-        plan.cures.append(step)
-        if is_required:
-            plan.required_cures.append(step)
-        rows += [step.text, *(f"- {place}" for place in places)]
+    has_check = any(step.checks_hosts for step in plan.steps)
+    for cure in (*_host_cures(found), *_settings_cures(settings, timeout_ms)):
+        if cure.is_for_safety and has_check:
+            check = next(n for n, step in enumerate(plan.steps) if step.checks_hosts)
+            _add_step(plan, check, cure)
+        else:
+            plan.cures.append(cure.step)
+            _list(plan, "Cures", cure)
+    for cure in _secret_cures(settings):
+        _add_step(plan, 0, cure)  # Writing the settings would close the files unannounced.
     advice = defaultdict(list)
     for host, offers in found.items():
         for text in offers.advice:
             advice[text].append(host.name)
     warnings = plan.sections.setdefault("Warnings", [])
     warnings += (f"{', '.join(names)}: {text}" for text, names in advice.items())
+
+
+def _add_step(plan: SetupPlan, index: int, cure: _Cure) -> None:
+    plan.steps.insert(index, cure.step)
+    _list(plan, "Changes for safety", cure)
+
+
+def _list(plan: SetupPlan, title: str, cure: _Cure) -> None:
+    rows = plan.sections.setdefault(title, [])
+    rows += [cure.step.text, *(f"- {place}" for place in cure.places)]
+
+
+def _secret_cures(settings: Mapping[HostSession, str]) -> Iterator[_Cure]:
+    def on_all(op: ProvisionOp) -> list[list[str]]:
+        return run_on_all(list(settings), lambda host: host.call(op, settings=settings[host]))
+
+    found = zip(settings, on_all(ProvisionOp.OPEN_SECRETS), strict=True)
+    if places := [f"{host.name}: {path}" for host, paths in found for path in paths]:
+        text = (
+            "close files with secrets to other users; they could read them, so replace the secrets"
+        )
+        yield _Cure(SetupStep(text, partial(on_all, ProvisionOp.CLOSE_SECRETS)), places)
 
 
 def _host_cures(found: Mapping[HostSession, Offers]) -> Iterator[_Cure]:
@@ -93,9 +123,7 @@ def _host_cures(found: Mapping[HostSession, Offers]) -> Iterator[_Cure]:
         ]
         if places:
             run = partial(run_on_all, list(found), partial(accept, remedy))
-            yield _Cure(
-                SetupStep(_TEXTS[remedy], run), places, remedy is HostRemedy.COMMAND_TIMEOUT
-            )
+            yield _Cure(SetupStep(_TEXTS[remedy], run), places, remedy in _FOR_SAFETY)
 
 
 def _settings_cures(texts: Mapping[HostSession, str], timeout_ms: int) -> Iterator[_Cure]:
@@ -105,8 +133,7 @@ def _settings_cures(texts: Mapping[HostSession, str], timeout_ms: int) -> Iterat
             f"raise [timing] device_timeout_ms to the disks' command timeout, {timeout_ms}, so "
             "that no fenced host's write lands late; fencing can take that long"
         )
-        cure = _settings_cure(text, hosts, {"timing": {"device_timeout_ms": timeout_ms}})
-        yield cure._replace(is_required=True)
+        yield _settings_cure(text, hosts, {"timing": {"device_timeout_ms": timeout_ms}})
 
 
 def _settings_cure(text: str, hosts: Sequence[HostSession], changes: TomlTable) -> _Cure:
@@ -115,6 +142,7 @@ def _settings_cure(text: str, hosts: Sequence[HostSession], changes: TomlTable) 
             changed = files.with_settings(host.config_texts[ConfigFile.SETTINGS], changes)
             files.parse_planned_settings(changed)  # Write no file that the daemon would refuse.
             steps.write_settings(host, changed)
-        steps.reload_all(hosts)
+        if running := [host for host in hosts if host.survey.running]:
+            steps.reload_all(running)
 
     return _Cure(SetupStep(text, run), [f"{host.name}: /etc/mdcluster.toml" for host in hosts])

@@ -61,20 +61,21 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
         if files.nodes_of(whole) is None:
             raise SetupError(f"{new.name} has another node's key; empty its /var/lib/mdcluster")
         new.write(ConfigFile.CLUSTERIPS, whole)
-        new.call(ProvisionOp.CHECK)
 
     def write_members(host: HostSession) -> None:
         own = _listed_nodes(new)[line.name]
         host.write(
             ConfigFile.CLUSTERIPS, files.with_node(host.config_texts[ConfigFile.CLUSTERIPS], own)
         )
-        steps.write_settings(host, texts[host])
+        cured = host.config_texts[ConfigFile.SETTINGS]  # A cure may have changed the file.
+        steps.write_settings(host, files.with_settings(cured, options))
 
     _check_disks(new, local, [*settings.fence.reservations, settings.quorum.disk or ""])
     made = SetupPlan(local, [*steps.host_test_steps(settings, [(new, line)], members)])
     made.steps += [
         *steps.prepare_watchdog(settings, [new]),
-        SetupStep(f"make a key, and write and check the files on {new.name}", write_new),
+        SetupStep(f"make a key, and write the files on {new.name}", write_new),
+        SetupStep(f"check {new.name}", partial(new.call, ProvisionOp.CHECK), checks_hosts=True),
         SetupStep(
             f"add {new.name} to the other nodes' files", lambda: run_on_all(members, write_members)
         ),
@@ -233,7 +234,7 @@ def plan_fix(sessions: Sessions, *, local_only: bool) -> SetupPlan:
         raise SetupError(f"{error}\nto cure one host at a time, run {cure} on each") from None
     plan = SetupPlan(local)
     add_cures(plan, {host: host.config_texts[ConfigFile.SETTINGS] for host in hosts})
-    if not plan.cures:
+    if not (plan.steps or plan.cures):
         plan.sections["Cures"] = ["none that mdcadm can apply"]
     return plan
 

@@ -25,6 +25,7 @@ class SetupStep(NamedTuple):
 
     text: str
     run: Callable[[], object]
+    checks_hosts: bool = False  # It fails on a danger, so the safety cures must come before it.
 
 
 @dataclass
@@ -33,7 +34,6 @@ class SetupPlan:
     steps: list[SetupStep] = field(default_factory=list)
     sections: dict[str, list[str]] = field(default_factory=dict)  # summary lines, by title
     cures: list[SetupStep] = field(default_factory=list)  # last steps, each only with consent
-    required_cures: list[SetupStep] = field(default_factory=list)  # those that safety needs
 
 
 def step_on_all(

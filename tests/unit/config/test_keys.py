@@ -92,9 +92,9 @@ def test_an_unusable_secret_key_gets_one_message(run, tmp_path):
 
 
 @pytest.mark.parametrize(("peer", "warned"), [("192.0.2.1", True), ("[::1]", False)])
-def test_check_warns_of_plain_text_beyond_loopback(run, peer, warned):
+def test_check_names_plain_text_beyond_loopback(run, peer, warned):
     errors = run("--check", clusterips=f"127.0.0.1 a\n{peer} b")[2]
-    assert ("warning: clusterips has no keys" in errors) == warned
+    assert ("clusterips has no keys" in errors) == warned
 
 
 def test_a_secret_key_of_format_1_opens(tmp_path):

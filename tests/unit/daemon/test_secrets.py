@@ -4,8 +4,7 @@ import stat
 
 import pytest
 
-from mdcluster.control.provision import CommandResult, ConfigFile
-from mdcluster.daemon import host_changes
+from mdcluster.control.provision import ConfigFile
 from mdcluster.daemon.checks import bundle
 from mdcluster.daemon.provision.host import LocalHost
 from mdcluster.tools.cli.values import UsageError
@@ -38,12 +37,6 @@ def modes(folder):
 def test_each_file_with_a_password_is_closed_to_other_users(tmp_path, old, new, mode, expected):
     host_with(tmp_path, old, mode).write(ConfigFile.SETTINGS, new, old, "password" in new)
     assert modes(tmp_path) == expected
-
-
-def test_settings_that_need_no_change_are_closed_too(tmp_path, monkeypatch):
-    monkeypatch.setattr(host_changes, "run", lambda _: CommandResult(0, "", ""))
-    host_with(tmp_path, SECRET, 0o644).check()
-    assert modes(tmp_path) == [0o600]
 
 
 @pytest.mark.parametrize(

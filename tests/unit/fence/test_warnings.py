@@ -75,7 +75,8 @@ def test_ocfs2_without_fencing(warnings):
     assert "no fencing is configured" in warnings("", o2cb(61))
 
 
-def test_a_password_that_everybody_can_read(warnings):
+def test_a_password_that_everybody_can_read(warnings, tmp_path):
+    tmp_path.chmod(0o755)
     settings = AGENT + "options = { password = 'hunter2' }"
     text = warnings(settings, o2cb(61), 0o644)
     assert "chmod 600" in text and "hunter2" not in text

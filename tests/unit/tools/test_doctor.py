@@ -92,7 +92,7 @@ def test_a_host_with_every_fault(tmp_path, monkeypatch):
         ("error", "fencing", "no fencing is"),
         ("error", "timeouts", "/dev/x has a"),
         ("warning", "versions", "Linux 99.0 is"),
-        ("warning", "keys", "clusterips has no"),
+        ("error", "keys", "clusterips has no"),
     ]
 
 

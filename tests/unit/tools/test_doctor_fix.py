@@ -22,7 +22,7 @@ from mdcluster.fence.reservations import power_loss
 from mdcluster.fence.reservations.power_loss import KeyPersistence
 from mdcluster.host import blockdev
 from mdcluster.tools import mdcadm
-from mdcluster.tools.setup import create, node_changes
+from mdcluster.tools.setup import steps
 from mdcluster.tools.setup.hosts import HostSession, Sessions
 from tests.unit.tools import schemas
 
@@ -167,16 +167,41 @@ def test_multipathd_sets_the_timeouts_of_its_paths(host):
     assert fix("--yes") == 0 and list(host.written()) == ["zz-mdcluster-path-timeout.conf"]
 
 
-def test_nothing_changes_without_consent(host, monkeypatch, capsys):
+def test_nothing_changes_without_consent(host, capsys):
     host.put(UNSAFE)
-    monkeypatch.setattr(
-        create, "plan", lambda x, *_, **__: node_changes.plan_fix(x, local_only=True)
-    )
-    assert (fix(), fix("--dry-run", "--yes"), mdcadm.main(["--setup", "a", "--yes"])) == (1, 0, 0)
-    assert capsys.readouterr().out.count("90-mdcluster-gate-timeout-dm_multipath.rules") == 3
+    assert (fix(), fix("--dry-run", "--yes")) == (1, 0)
+    assert capsys.readouterr().out.count("90-mdcluster-gate-timeout-dm_multipath.rules") == 2
     assert host.values(GATES, ISCSI) == ["30", "120"] and not host.written()
-    assert mdcadm.main(["--setup", "a", "--yes", "--fix"]) == 0
-    assert host.values(GATES, ISCSI) == ["0", "15"]
+
+
+@pytest.fixture
+def set_up(host, monkeypatch):
+    """Run `--setup --yes` without a daemon. Return the files' values when the host is checked."""
+    host.survey = HostSurvey("a")
+    host.put({"clusterips": ""})
+    for name in ("listen", "self_test", "start", "prepare_watchdog"):
+        monkeypatch.setattr(host.local, name, lambda **_: None)
+    monkeypatch.setattr(steps, "wait_until", lambda *_: None)
+
+    def run(names, *words):
+        seen = []
+        monkeypatch.setattr(host.local, "check", lambda: seen.extend(host.values(*names)))
+        assert mdcadm.main(["--setup", "a,address=127.0.0.1", "--yes", *words]) == 0
+        return seen
+
+    return run
+
+
+def test_set_up_cures_for_safety_before_its_check_and_says_so(host, set_up, capsys):
+    settings = host.root / "mdcluster.toml"
+    host.put(UNSAFE | {settings.name: f"{host.toml}# password = 1234\n"})
+    assert set_up([GATES]) == ["0"]
+    changes = capsys.readouterr().out.partition("Changes for safety:")[2]
+    assert "gate-timeout-dm_multipath.rules" in changes and f"- a: {settings}\n" in changes
+    assert host.values(ISCSI) == ["120"] and settings.stat().st_mode & 0o777 == 0o600
+    host.survey = HostSurvey("a", key=host.local.keygen())
+    set_up([], "--fix")
+    assert host.values(ISCSI) == ["15"] and "for safety" not in capsys.readouterr().out
 
 
 def test_a_terminal_is_asked_for_each_cure(host, monkeypatch):
@@ -226,16 +251,11 @@ def test_short_timings_lower_the_command_timeout_of_a_disk_with_an_id(host, wwid
 
 
 @pytest.mark.parametrize("wwid", ["naa.6001", ""])
-@pytest.mark.parametrize("verb", ["--setup", "--add-node"])
-def test_a_cure_that_safety_needs_is_applied_without_fix(host, monkeypatch, verb, wwid):
+def test_a_cure_that_safety_needs_is_applied_without_fix(host, set_up, wwid):
     attribute = "sys/disk/queue/io_timeout"
     host.put({"mdcluster.toml": host.toml + SHORT_TIMINGS, attribute: "30000", f"{LUN}/wwid": wwid})
-    for module, name in ((create, "plan"), (node_changes, "plan_add")):
-        monkeypatch.setattr(
-            module, name, lambda x, *_, **__: node_changes.plan_fix(x, local_only=True)
-        )
-    assert mdcadm.main([verb, "a", "--yes"]) == 0
-    assert host.values(attribute) == [str(host.local.settings.timing.device_timeout_ms)]
+    timeout_ms, settings = set_up([attribute, "mdcluster.toml"])
+    assert int(timeout_ms) == parse_settings(settings).timing.device_timeout_ms
 
 
 def test_setup_plans_the_short_timings_and_says_what_they_tolerate(host, capsys):

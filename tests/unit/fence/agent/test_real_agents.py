@@ -93,7 +93,7 @@ def test_an_agent_without_a_status_action_draws_a_warning(tmp_path, name, warned
     only_metadata.write_text(f"#!/bin/sh\nexec /usr/sbin/{name} -o metadata\n")
     only_metadata.chmod(0o755)
     agent = AgentSettings(only_metadata, {}, {"c": {}})
-    warnings = "".join(checks.agent_warnings(agent, checks.metadata_of(agent), None))
+    warnings = "".join(checks.agent_warnings(agent, checks.metadata_of(agent)))
     assert ("no status action" in warnings) is warned
 
 
