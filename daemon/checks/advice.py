@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator, Sequence
 from mdcluster.config.settings import PolicySettings, Settings
 from mdcluster.control.checkup import Finding, Topic, warnings
 from mdcluster.control.write_waits import SHORTER_WAIT_TEXT, UNABORTED_TEXT
-from mdcluster.core.model.hazards import Hazard
+from mdcluster.core.model.hazards import FenceHazard
 from mdcluster.core.rules.cluster.hazards import watchdog_defect
 from mdcluster.core.rules.forecast.facts import FenceMethod, Provider
 from mdcluster.core.rules.forecast.fences import confirmed_ms, released_ms
@@ -81,7 +81,7 @@ def _deletions(members: Sequence[str]) -> Iterator[str]:
 def _virtual_watchdog(settings: Settings) -> Iterator[str]:
     """This is no error, because all nodes need a watchdog if one does, even one that only votes."""
     if settings.fence.watchdog and is_virtual_machine():
-        yield from watchdog_problems((Hazard.VIRTUAL,))
+        yield from watchdog_problems((FenceHazard.VIRTUAL,))
 
 
 def _volatile_keys(patterns: Sequence[str]) -> Iterator[str]:

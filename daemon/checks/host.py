@@ -7,7 +7,7 @@ from typing import Final
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.core.model.cures import mdcadm
-from mdcluster.core.model.hazards import Hazard
+from mdcluster.core.model.hazards import FenceHazard
 from mdcluster.daemon.secret_files import exposures, node_secrets
 from mdcluster.fence import checks
 from mdcluster.fence.build import host_fencing_problems
@@ -31,7 +31,7 @@ def findings(
     fence, metadata = settings.fence, checks.metadata_of(settings.fence.agent)
     yield from errors(Topic.FENCING, *host_fencing_problems(settings))
     hazards = host_hazards(settings)
-    curable = tuple(one for one in hazards if one is not Hazard.VIRTUAL)  # That one is advice.
+    curable = tuple(one for one in hazards if one is not FenceHazard.VIRTUAL)  # That one is advice.
     yield from errors(Topic.FENCING, *(f"{x}, or run {FIX}" for x in watchdog_problems(curable)))
     if fence.agent is not None:
         yield from errors(Topic.FENCING, *checks.agent_warnings(fence.agent, metadata))

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.config.settings import Settings
-from mdcluster.core.model.hazards import Hazard, Hazards
+from mdcluster.core.model.hazards import FenceHazard, Hazards
 from mdcluster.core.rules.cluster.hazards import watchdog_defect
 from mdcluster.fence.build import systemd_property
 from mdcluster.host.programs import run_program
@@ -14,9 +14,9 @@ from mdcluster.host.programs import run_program
 CPU_INFO = Path("/proc/cpuinfo")
 _TIMEOUT_S: Final = 5
 _CURES: Final = {
-    Hazard.VIRTUAL: "set up [fence] reservations or a fence agent",
-    Hazard.SLEEPS: "run systemctl mask sleep.target",
-    Hazard.FEEDS_IN_REBOOT: (
+    FenceHazard.VIRTUAL: "set up [fence] reservations or a fence agent",
+    FenceHazard.SLEEPS: "run systemctl mask sleep.target",
+    FenceHazard.FEEDS_IN_REBOOT: (
         "set RebootWatchdogSec=off in /etc/systemd/system.conf, and run systemctl daemon-reload"
     ),
 }
@@ -31,7 +31,7 @@ def is_virtual_machine() -> bool:
 
 
 def host_hazards(settings: Settings) -> Hazards:
-    found = (Hazard.VIRTUAL,) if is_virtual_machine() else ()
+    found = (FenceHazard.VIRTUAL,) if is_virtual_machine() else ()
     return with_systemd_hazards(found) if settings.fence.watchdog else found
 
 
@@ -39,8 +39,12 @@ def with_systemd_hazards(before: Hazards) -> Hazards:
     """Update the hazards that depend on systemd's settings. They stay if it does not answer."""
     found = set(before)
     for hazard, value, harmless in (
-        (Hazard.FEEDS_IN_REBOOT, systemd_property("RebootWatchdogUSec"), ("0",)),
-        (Hazard.SLEEPS, systemd_property("LoadState", "sleep.target"), ("masked", "not-found")),
+        (FenceHazard.FEEDS_IN_REBOOT, systemd_property("RebootWatchdogUSec"), ("0",)),
+        (
+            FenceHazard.SLEEPS,
+            systemd_property("LoadState", "sleep.target"),
+            ("masked", "not-found"),
+        ),
     ):
         if value in harmless:
             found.discard(hazard)

@@ -22,7 +22,7 @@ from mdcluster.core.joint_timing import committed_values
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.foreign_writes import ForeignWriteKind
-from mdcluster.core.model.hazards import Hazard
+from mdcluster.core.model.hazards import FenceHazard
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.timing import Timing
 from mdcluster.core.writer.reservations import preemption_targets
@@ -305,7 +305,7 @@ class FaultCommands:
     def do_hazards(self, name: str, *hazards: str) -> None:
         """`hazards c virtual` sets what c finds out about its host, from now on."""
         host = self.hosts[name]
-        host.hazards = tuple(sorted(map(Hazard, hazards)))
+        host.hazards = tuple(sorted(map(FenceHazard, hazards)))
         if host.core is not None:
             host.event(HazardsChanged(host.hazards))
 

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from mdcluster.core.model.hazards import Hazard
+from mdcluster.core.model.hazards import FenceHazard
 
 if TYPE_CHECKING:
     from tests.scenarios.hosts import Host
@@ -58,7 +58,7 @@ class Watchdog:
         return max(self._host.world.timing.watchdog_ms, self._extended_ms)
 
     def _fire(self, fed_ms: int) -> None:
-        if self._host.frozen and Hazard.VIRTUAL in self._host.hazards:
+        if self._host.frozen and FenceHazard.VIRTUAL in self._host.hazards:
             return  # The watchdog is paused with its machine.
         is_due = self._host.world.now_ms >= fed_ms + self._timeout_ms
         if self._fed_ms == fed_ms and is_due and not self._incarnation_has_ended():

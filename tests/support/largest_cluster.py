@@ -5,7 +5,7 @@ import random
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.cluster import ClusterState, Entry, FailedFence, Tombstone, Voter
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
-from mdcluster.core.model.hazards import Hazard, VoterHazards
+from mdcluster.core.model.hazards import FenceHazard, VoterHazards
 from mdcluster.core.model.ids import ARRAYS_MAX, CLUSTER_KEY
 from mdcluster.core.rules.failover.remembered import with_failed_start
 from tests.support.largest_array import INCARNATIONS, RECENT, VERSION, uuid
@@ -73,6 +73,6 @@ def cluster_entry():
             for _ in INCARNATIONS
             for provider in ("agent", "reservation")
         ),
-        hazards=tuple(VoterHazards(one.node, tuple(Hazard)) for one in INCARNATIONS),
+        hazards=tuple(VoterHazards(one.node, tuple(FenceHazard)) for one in INCARNATIONS),
     )
     return Entry(CLUSTER_KEY, VERSION, state, RECENT)

@@ -85,10 +85,9 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> SetupPlan:
     ]
     made.sections["New node"] = [render_line(line)]
     made.sections["Its settings"] = files.display_lines(text)
-    virtual = {new.name: new.survey.virtual}
     made.sections["Warnings"] = [
         *steps.configuration_warnings(settings, [*others.values(), line], [new]),
-        *choices.fencing_and_quorum_risks(settings, len(voters), virtual),
+        *choices.fencing_and_quorum_risks(settings, len(voters)),
     ]
     add_cures(made, texts | {new: text}, offers_of(local, text).wwids)
     return made

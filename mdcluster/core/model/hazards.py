@@ -11,13 +11,13 @@ from typing import ClassVar
 from mdcluster.core.model.ids import NodeId
 
 
-class Hazard(StrEnum):
+class FenceHazard(StrEnum):
     VIRTUAL = "virtual"  # a pause stops its watchdog, and can look like a power-off to an agent
     SLEEPS = "sleeps"  # systemd may suspend the host, which stops its watchdog
     FEEDS_IN_REBOOT = "feeds_in_reboot"  # systemd feeds its watchdog during a reboot
 
 
-Hazards = tuple[Hazard, ...]
+Hazards = tuple[FenceHazard, ...]
 """Sorted, and without duplicates."""
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from mdcluster.config.clusterips import parse_cluster_file
 from mdcluster.config.settings import parse_settings
-from mdcluster.core.model.hazards import Hazard
+from mdcluster.core.model.hazards import FenceHazard
 from mdcluster.daemon.checks import fencing
 from mdcluster.host import blockdev
 
@@ -31,9 +31,9 @@ def dangers(monkeypatch):
 @pytest.mark.parametrize(
     ("hazard", "cure"),
     [
-        (Hazard.VIRTUAL, "reservations or a fence agent"),
-        (Hazard.SLEEPS, "systemctl mask sleep.target"),
-        (Hazard.FEEDS_IN_REBOOT, "RebootWatchdogSec=off"),
+        (FenceHazard.VIRTUAL, "reservations or a fence agent"),
+        (FenceHazard.SLEEPS, "systemctl mask sleep.target"),
+        (FenceHazard.FEEDS_IN_REBOOT, "RebootWatchdogSec=off"),
     ],
 )
 def test_a_watchdog_that_stops_counting_needs_another_method(dangers, hazard, cure):
@@ -44,10 +44,10 @@ def test_a_watchdog_that_stops_counting_needs_another_method(dangers, hazard, cu
 
 def test_what_no_takeover_depends_on_stops_no_upgrade(dangers):
     assert not dangers(WATCHDOG)
-    assert not dangers("", Hazard.VIRTUAL)
-    assert not dangers(AGENT, Hazard.VIRTUAL, nodes=SITES)
-    assert not dangers(WATCHDOG, Hazard.VIRTUAL, members=())
-    assert not dangers(WATCHDOG, Hazard.VIRTUAL, nodes="192.0.2.1 a")
+    assert not dangers("", FenceHazard.VIRTUAL)
+    assert not dangers(AGENT, FenceHazard.VIRTUAL, nodes=SITES)
+    assert not dangers(WATCHDOG, FenceHazard.VIRTUAL, members=())
+    assert not dangers(WATCHDOG, FenceHazard.VIRTUAL, nodes="192.0.2.1 a")
 
 
 def test_forgetful_reservations_and_a_shared_plug(dangers):

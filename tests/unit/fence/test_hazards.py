@@ -6,7 +6,7 @@ import pytest
 
 from mdcluster.config.settings import Settings, parse_settings
 from mdcluster.core.events import HazardsChanged
-from mdcluster.core.model.hazards import Hazard
+from mdcluster.core.model.hazards import FenceHazard
 from mdcluster.daemon.monitors import hazards as monitor
 from mdcluster.fence import hazards
 from tests.support.fence_settings import WATCHDOG
@@ -48,7 +48,7 @@ def test_systemd_settings_that_defeat_the_watchdog(install, reboot, sleep, cures
 
 def test_a_silent_systemd_cures_nothing(install):
     install("systemctl", "exit 1")
-    assert hazards.with_systemd_hazards((Hazard.SLEEPS,)) == (Hazard.SLEEPS,)
+    assert hazards.with_systemd_hazards((FenceHazard.SLEEPS,)) == (FenceHazard.SLEEPS,)
 
 
 @pytest.mark.parametrize(
@@ -67,14 +67,14 @@ def test_the_cpu_tells_only_without_systemd(
         install("systemd-detect-virt", detector)
     (tmp_path / "cpuinfo").write_text(f"flags : fpu {flags} sse\n")
     monkeypatch.setattr(hazards, "CPU_INFO", tmp_path / "cpuinfo")
-    assert (Hazard.VIRTUAL in hazards.host_hazards(Settings())) == is_virtual
+    assert (FenceHazard.VIRTUAL in hazards.host_hazards(Settings())) == is_virtual
 
 
 async def test_a_change_of_systemd_reaches_the_core(install, monkeypatch):
     install(*systemctl("10min", "masked"))
     monkeypatch.setattr(monitor, "PERIOD_S", 0.01)
-    events, before = asyncio.Queue(), (Hazard.SLEEPS, Hazard.VIRTUAL)
+    events, before = asyncio.Queue(), (FenceHazard.SLEEPS, FenceHazard.VIRTUAL)
     task = asyncio.create_task(monitor.report_hazards(lambda: before, events.put_nowait))
     event = await asyncio.wait_for(events.get(), LIMIT_S)
     task.cancel()
-    assert event == HazardsChanged((Hazard.FEEDS_IN_REBOOT, Hazard.VIRTUAL))
+    assert event == HazardsChanged((FenceHazard.FEEDS_IN_REBOOT, FenceHazard.VIRTUAL))

@@ -11,7 +11,7 @@ import pytest
 from mdcluster.config.settings import parse_settings
 from mdcluster.control.json_records import to_json
 from mdcluster.control.provision import CommandResult, ConfigFile, HostSurvey
-from mdcluster.core.model.hazards import Hazard
+from mdcluster.core.model.hazards import FenceHazard
 from mdcluster.daemon import host_changes
 from mdcluster.daemon.checks import advice as advice_module
 from mdcluster.daemon.checks import host as host_checks
@@ -293,7 +293,7 @@ def test_a_watchdog_in_a_virtual_machine(host, monkeypatch):
 def test_systemd_is_kept_from_defeating_the_watchdog(host, monkeypatch):
     watchdog = f"[fence]\nwatchdog='{host.root}/w'\n[timing]\nwatchdog_ms=10000"
     host.put({"mdcluster.toml": host.toml + watchdog})
-    monkeypatch.setattr(remedies, "with_systemd_hazards", lambda _: (Hazard.SLEEPS,))
+    monkeypatch.setattr(remedies, "with_systemd_hazards", lambda _: (FenceHazard.SLEEPS,))
     assert fix("--yes") == 0 and "sleep.target" in host.commands
     assert "RebootWatchdogSec=off" in host.written()["mdcluster.conf"]
 

@@ -19,24 +19,24 @@ from typing import Final
 from mdcluster.core.model.changes import RecordHazards
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.model.hazards import Hazard, Hazards, VoterHazards
+from mdcluster.core.model.hazards import FenceHazard, Hazards, VoterHazards
 from mdcluster.core.model.ids import NodeId
 
 _WATCHDOG_DEFECTS: Final = {
-    Hazard.VIRTUAL: "it is a virtual machine, whose watchdog stops while it is paused",
-    Hazard.SLEEPS: "it can be suspended, which stops its watchdog",
-    Hazard.FEEDS_IN_REBOOT: "its systemd feeds the watchdog during a reboot",
+    FenceHazard.VIRTUAL: "it is a virtual machine, whose watchdog stops while it is paused",
+    FenceHazard.SLEEPS: "it can be suspended, which stops its watchdog",
+    FenceHazard.FEEDS_IN_REBOOT: "its systemd feeds the watchdog during a reboot",
 }
 
 
-def watchdog_defect(hazards: Collection[Hazard]) -> str | None:
+def watchdog_defect(hazards: Collection[FenceHazard]) -> str | None:
     """Return why a host's watchdog may not reset it in time, or None if it will."""
     return next((why for hazard, why in _WATCHDOG_DEFECTS.items() if hazard in hazards), None)
 
 
-def can_be_paused(hazards: Collection[Hazard]) -> bool:
+def can_be_paused(hazards: Collection[FenceHazard]) -> bool:
     """Return whether a host that a fence agent reports as off may still have writes in memory."""
-    return Hazard.VIRTUAL in hazards
+    return FenceHazard.VIRTUAL in hazards
 
 
 def hazards_of(cluster: ClusterState, reported: Mapping[NodeId, Hazards], node: NodeId) -> Hazards:
@@ -47,9 +47,9 @@ def next_record(cluster: ClusterState, current: Mapping[NodeId, Hazards]) -> Rec
     """Return a change that makes the record match a connected voter's report, if one differs."""
     if not cluster.supports(Feature.RECORDED_HAZARDS):
         return None
-    for voter in cluster.voters:
-        if voter.node in current and current[voter.node] != _recorded(cluster, voter.node):
-            return RecordHazards(voter.node, current[voter.node])
+    for node, hazards in sorted(current.items()):
+        if hazards != _recorded(cluster, node) and cluster.voter(node):
+            return RecordHazards(node, hazards)
     return None
 
 

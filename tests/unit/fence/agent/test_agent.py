@@ -14,7 +14,7 @@ from tenacity import stop_after_delay
 
 from mdcluster.config.fencing import AgentSettings
 from mdcluster.core.events import Fenced, FencePending
-from mdcluster.core.model.hazards import Hazard
+from mdcluster.core.model.hazards import FenceHazard
 from mdcluster.core.timing import Timing
 from mdcluster.fence import program
 from mdcluster.fence.agent.metadata import AgentMetadata
@@ -100,10 +100,10 @@ async def test_power_on_first_leaves_no_guest_to_resume(script, tmp_path, state)
 @pytest.mark.parametrize(
     ("hazards", "metadata", "first"),
     [
-        ((Hazard.VIRTUAL,), AgentMetadata(), "on"),
-        ((Hazard.SLEEPS,), AgentMetadata(), "off"),
-        ((Hazard.VIRTUAL,), AgentMetadata(fabric=True), "off"),
-        ((Hazard.VIRTUAL,), AgentMetadata(has_on=False), "off"),
+        ((FenceHazard.VIRTUAL,), AgentMetadata(), "on"),
+        ((FenceHazard.SLEEPS,), AgentMetadata(), "off"),
+        ((FenceHazard.VIRTUAL,), AgentMetadata(fabric=True), "off"),
+        ((FenceHazard.VIRTUAL,), AgentMetadata(has_on=False), "off"),
     ],
 )
 async def test_by_default_a_virtual_machine_is_switched_on_first(
