@@ -26,6 +26,7 @@ from tests.vm.bench import (
     fencing,
     follower,
     gate,
+    guard,
     idle,
     layers,
     machine,
@@ -57,6 +58,7 @@ class Family:
 FAMILIES = {
     "compare": Family(compare.measure, compare.table),
     "gate": Family(gate.measure, gate.table),
+    "guard": Family(guard.measure, guard.table),
     "machine": Family(machine.measure, machine.table),
     **{
         f"takeover-{key}": Family(partial(takeover.measure, how), partial(takeover.table, how))

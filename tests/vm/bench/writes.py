@@ -22,14 +22,16 @@ STALL_TARGET_RATIO = 0.1
 FIO_LIMIT_S = 180.0
 """The timeout of one fio command, which may run several jobs of 20 s in a row."""
 FIO = (
-    f"fio --output-format=json --filename={DEVICE} --allow_file_create=0 --rw=randwrite --bs=4k "
+    "fio --output-format=json --allow_file_create=0 --rw=randwrite --bs=4k "
     "--direct=1 --ioengine=libaio --time_based --norandommap --thread --disk_util=0 "
     "--clocksource=clock_gettime"
 )
 
 
-def run_fio(guest: Guest, options: str) -> list[dict[str, Any]]:
-    report = json.loads(guest.run(f"{FIO} {options}", timeout_s=FIO_LIMIT_S).out)
+def run_fio(guest: Guest, options: str, device: str = DEVICE) -> list[dict[str, Any]]:
+    """With an empty `device`, each job must name its own."""
+    target = device and f"--filename={device}"
+    report = json.loads(guest.run(f"{FIO} {target} {options}", timeout_s=FIO_LIMIT_S).out)
     return [job["write"] for job in report["jobs"]]
 
 
