@@ -397,7 +397,7 @@ def a_release_waits_and_only_disks_are_left(admin):
 
     writer, other, _ = writer_first(admin)
     writer.arm_freeze("superblock")
-    with background_mdcadm(other, "--adopt", *legs[:2]):
+    with background_mdcadm(other, "--adopt", "--shared", *legs[:2]):
         writer.until_frozen()
         writer.kill()
     writer.start()
