@@ -14,16 +14,20 @@ from mdcluster.config.settings import Settings
 from mdcluster.core.model.cluster import array_states
 from mdcluster.daemon import secret_files
 from mdcluster.daemon.checks.open_ports import keyless_links, open_witness
+from mdcluster.daemon.checks.writable_files import writable_files
 from mdcluster.md.kernel.array import METADATA_TYPE
 from mdcluster.md.kernel.linux.sysfs import external_arrays
 from mdcluster.runtime.journal.store import read_entries
 
 
-def refuse_open_access(settings: Settings, settings_file: Path, file: ClusterFile) -> None:
+def refuse_open_access(
+    settings: Settings, settings_file: Path, file: ClusterFile, clusterips: Path
+) -> None:
     """Raise ConfigError if the daemon must not start. This changes nothing."""
     keyless = [finding.text for finding in keyless_links(settings, file)]
     readable = [*secret_files.exposures(secret_files.node_secrets(settings, settings_file))]
-    others = [finding.text for finding in open_witness(settings)]
+    found = *open_witness(settings), *writable_files(settings, settings_file, clusterips)
+    others = [finding.text for finding in found]
     if not (keyless or readable or others) or external_arrays(METADATA_TYPE):
         return
     state_dir = settings.paths.state_dir

@@ -192,7 +192,7 @@ def _run_node(args: argparse.Namespace) -> int:
         Path(settings_file),
     )
     try:
-        refuse_open_access(settings, Path(settings_file), file)
+        refuse_open_access(settings, Path(settings_file), file, Path(args.clusterips))
         return asyncio.run(_serve(Service(config, SystemdNotifier())))
     except Exception as error:  # An uncaught bug would exit with 1, which means bad configuration.
         trace = None if isinstance(error, MdclusterError) else error

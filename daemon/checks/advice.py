@@ -1,4 +1,4 @@
-"""Findings that leave the doctor's exit code alone, because earlier releases passed such hosts.
+"""Findings that leave the doctor's exit code alone, because a host loses nothing by them.
 
 The calls block.
 """

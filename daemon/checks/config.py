@@ -9,7 +9,7 @@ from mdcluster.config.settings import Settings
 from mdcluster.control.access import group_warnings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.daemon.checks import host
-from mdcluster.daemon.checks.open_ports import keyless_links
+from mdcluster.daemon.checks.open_ports import keyless_links, open_witness
 from mdcluster.daemon.checks.sites import site_warnings
 from mdcluster.daemon.checks.writable_files import writable_files
 from mdcluster.daemon.keys import all_nodes_on_one_machine
@@ -35,6 +35,7 @@ def configuration_findings(
         Topic.SETTINGS, *file.warnings, *group_warnings(settings.control.read_group)
     )
     yield from keyless_links(settings, file)
+    yield from open_witness(settings)
     yield from writable_files(settings, settings_file, clusterips)
     yield from warnings(Topic.SITES, *site_warnings(settings, file))
 

@@ -24,10 +24,12 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, array_states, is_cluster_entry
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.daemon.checks import open_ports
+from mdcluster.daemon.checks.config import other_stack_dangers
 from mdcluster.daemon.checks.failovers import nested_mounts
 from mdcluster.daemon.checks.fencing import fencing_dangers
 from mdcluster.daemon.checks.kernel import kernel_dangers
 from mdcluster.daemon.checks.volume_groups import autoactivation_dangers
+from mdcluster.daemon.checks.writable_files import writable_files
 from mdcluster.daemon.checks.write_caches import cache_dangers
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE, load_path_cache
 from mdcluster.runtime.journal.store import StoreError, read_entries
@@ -51,6 +53,9 @@ class NodeFacts:
 CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = (
     lambda node: open_ports.keyless_links(node.settings, node.cluster_file),
     lambda node: open_ports.open_exports(node.settings),
+    lambda node: open_ports.open_witness(node.settings),
+    lambda node: writable_files(node.settings, node.settings_file, node.clusterips),
+    lambda node: other_stack_dangers(node.settings),
     lambda node: cache_dangers(node.arrays, node.member_paths, node.cluster),
     lambda node: kernel_dangers(node.settings, is_spectator=node.own_node.spectator),
     lambda node: fencing_dangers(

@@ -60,7 +60,7 @@ async def layer_obstacles(run: Run, root: Path, spec: Spec) -> list[str]:
     here.
 
     These are a missing Clevis, and LVM's activation filter, which is read with the command runner
-    `run`. Earlier releases have accepted such hosts, so `mdcadm --failover` only warns of them.
+    `run`. A failed start loses nothing, so `mdcadm --failover` only warns of them.
     """
     found = []
     for layer in spec.layers:

@@ -156,6 +156,17 @@ def test_etcd_needs_tls_and_a_login_unless_its_address_is_private(start, caplog,
     assert ("forge the witness" in caplog.text) == bool(code)
 
 
+@pytest.mark.parametrize("name", ["toml", "clusterips", "program"])
+def test_a_file_that_anyone_can_change_is_refused(start, tmp_path, caplog, name):
+    program = tmp_path / "program"
+    program.touch(0o755)
+    settings = f"[failover]\nstart_program = '{program}'\nstop_program = '{program}'\n"
+    assert start(LOCAL, settings) == 0
+    (tmp_path / name).chmod(0o646)
+    assert start(LOCAL, settings) == 1 and f"chmod o-w {tmp_path / name}" in caplog.text
+    assert start(LOCAL, settings, "--check") == 8
+
+
 def test_a_secret_that_cannot_be_closed_is_refused(start, tmp_path, monkeypatch, caplog):
     make_etc_read_only(monkeypatch)
     assert start(LOCAL) == 0

@@ -7,7 +7,7 @@ from pathlib import Path
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion
-from mdcluster.daemon.checks import dangers
+from mdcluster.daemon.checks import dangers, host
 from mdcluster.daemon.main import main
 from mdcluster.runtime.journal.store import EntryRecord, Store
 
@@ -52,3 +52,13 @@ def test_a_journal_that_the_next_daemon_could_not_read_is_a_danger(tmp_path, cap
     (tmp_path / "journal").write_bytes(b"other data")
     assert check(tmp_path) == 8
     assert f"danger: {tmp_path}/journal is damaged" in capsys.readouterr().err
+
+
+def test_a_dlm_without_fencing_is_a_danger(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(host, "ROOT", tmp_path)
+    for name, text in {"corosync": "node {\n}\n" * 2, "dlm": "enable_fencing=0"}.items():
+        assert check(tmp_path) == 0
+        (tmp_path / "etc" / name).mkdir(parents=True)
+        (tmp_path / "etc" / name / f"{name}.conf").write_text(text)
+    assert check(tmp_path) == 8
+    assert "danger: the DLM's fencing is switched off" in capsys.readouterr().err
