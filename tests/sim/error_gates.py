@@ -103,7 +103,7 @@ class GatedArray(MdArray):
             super().write_to_member(incarnation, write, leg)
 
     def _fail_without_blocking(self, leg):
-        """Fail a member for a bitmap write error, without blocking writes (RISKS.md, risk 1)."""
+        """Fail a member for a bitmap write error, without blocking writes (RISKS.md)."""
         if not self.is_last_good(leg):
             leg.faulty = True
 

@@ -44,7 +44,7 @@ def assert_all_live(proof: Proof) -> None:
 def test_a_hung_disk_finally_fails_without_fencing(proof: Proof, when: str) -> None:
     """The hung writes fail on one node first. Each other node waits for its own writes.
 
-    The load does not read, because reads could briefly be stale (`RISKS.md`, risk 1). That time
+    The load does not read, because reads could briefly be stale (`RISKS.md`). That time
     is short: all nodes drop the disk as soon as one node does, even where it still hangs.
     """
     cluster = proof.cluster

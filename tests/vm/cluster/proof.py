@@ -112,8 +112,7 @@ class Proof:
         )
 
     def fail_data_writes(self, name: str, disk: str) -> None:
-        """Fail this guest's writes to the disk's data area. Bitmap writes still work, because md
-        acknowledges writes early when they fail (`docs/reference/RISKS.md`, risk 1)."""
+        """Fail this guest's writes to the disk's data area. Bitmap writes still work."""
         self.lab[name].disks[disk].fail_writes(self.data_start(name))
 
     def data_start(self, name: str) -> int:

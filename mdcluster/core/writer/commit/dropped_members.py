@@ -1,9 +1,9 @@
 """The members that a host's md may have dropped by itself, without a commit.
 
-md drops a member that rejects a bitmap write, and acknowledges the writes in flight without it. If
-the host then crashes, such a write may have no bit on any member. A failure that was never sent to
-the host therefore does not prove that the member has all acknowledged writes. The member gets a
-full recovery if:
+md drops a member if a bitmap write fails, and acknowledges the writes in flight without it. A gate
+holds that error, unless the member rejects the flush before the write. If the host then crashes,
+such a write may have no bit on any member. A failure that was never sent to the host therefore does
+not prove that the member has all acknowledged writes. The member gets a full recovery if:
 
 * there are no error gates, so that any lost path can make md drop it;
 * the host has not answered this writer, and may have run a release without error gates;
@@ -12,7 +12,7 @@ full recovery if:
   A member whose fence is deferred before that is preempted last, when the host can no longer write;
 * an earlier writer may have done so, since no record of a preemption outlasts its term.
 
-The writer cannot learn of a rejection that the host never reported (risk 1 of RISKS.md).
+The writer cannot learn of a rejection that the host never reported (RISKS.md).
 """
 
 from collections.abc import Collection, Iterable
