@@ -58,7 +58,7 @@ class CacheKeeper:
         then a flush. A disk that also holds a member follows that member's declaration."""
         for disk in members.disks_of(path):
             with suppress(IoTimeoutError):
-                if await self._call(disk, partial(read_attribute, disk, "queue/fua")) != "1":
+                if not await self._call(disk, partial(_has_fua, disk)):
                     return all(disk not in members.disks_of(one) for one in member_paths)
         return False
 
@@ -70,18 +70,28 @@ class CacheKeeper:
         answered = [disk for disk, state in caches.items() if state is not CacheState.NO_ANSWER]
         if (device := sysfs_dir(path)) and answered and device not in caches:
             with suppress(IoTimeoutError):
-                await self._call(device, partial(self._pass_flushes, path, device, answered))
+                await self._call(device, partial(self._update_map, path, device, answered))
 
-    def _pass_flushes(self, path: str, device: Path, disks: list[Path]) -> None:
-        """Reload a multipath map that drops the flushes which its paths now take. A map that is
-        still write-through afterwards has been set so by an administrator."""
-        if write_cache_mode(device) != "write through":
+    def _update_map(self, path: str, device: Path, disks: list[Path]) -> None:
+        """Reload a multipath map that drops the flushes which its paths now take, or that sends FUA
+        writes which they no longer take. If that changes nothing, it is not repeated."""
+        if not multipathd.is_map(device):
+            return
+        drops_flushes = not _gets_flushes(device) and any(map(_gets_flushes, disks))
+        if not (drops_flushes or (_has_fua(device) and not any(map(_has_fua, disks)))):
             self._reloaded_maps.discard(path)
-        elif path not in self._reloaded_maps and multipathd.is_map(device):
+        elif path not in self._reloaded_maps:
             name = read_attribute(device, "dm/name")
-            is_stale = "write back" in map(write_cache_mode, disks)
-            if is_stale and multipathd.run("reload", "map", name):
+            if multipathd.run("reload", "map", name):
                 self._reloaded_maps.add(path)
 
     async def _call(self, device: Path, call: Callable[[], T]) -> T:
         return await self._workers.run(str(device), members.WRITES_WAIT_MS, call)
+
+
+def _gets_flushes(device: Path) -> bool:
+    return write_cache_mode(device) == "write back"
+
+
+def _has_fua(device: Path) -> bool:
+    return read_attribute(device, "queue/fua") == "1"

@@ -107,9 +107,11 @@ def storage_cure(disk: Path, declaration: str) -> str:
     otherwise = f"only if a battery or flash protects the cache, {declaration}"
     if may_be_linux_target(disk):
         return (
-            "Linux's SCSI target reports the cache of its backstore: on the target, run echo write "
-            "through | tee /sys/block/DISK/device/scsi_disk/*/cache_type for the disk of a block "
+            "Linux's SCSI target reports the cache of its backstore: while no array uses the LUN "
+            "(--fail a member first, and --re-add it afterwards), run echo write through | tee "
+            "/sys/block/DISK/device/scsi_disk/*/cache_type on the target for the disk of a block "
             "backstore, or export the device with targetcli /backstores/fileio create NAME DEVICE "
-            f"write_back=false; {otherwise}"
+            "write_back=false; then run iscsiadm -m session --rescan and multipath -r on every "
+            f"host, or the LUN rejects its writes; {otherwise}"
         )
     return f"switch the cache off at the storage; {otherwise}"

@@ -103,7 +103,6 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
         cluster.start(first)
         cluster.until_running("data", first, second)
         assert lab[first].run(cache_modes).out == "write back\n" * 3
-        set_cache(cluster.target, "write through", *cluster.target.disks)
         load.start(lab[first])
         cluster.until_in_sync()
         load.progress()

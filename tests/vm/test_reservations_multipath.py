@@ -94,4 +94,3 @@ def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
     cluster.start(victim.name)
     cluster.until_running("data", *proof.names)
     assert victim.run(CACHE_MODE).out == "write back\n"
-    set_cache(cluster.target, "write through", *PORTALS)

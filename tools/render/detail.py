@@ -208,7 +208,7 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     for member in members:
         if member.ordering:  # This row has no path, as scripts grep for paths in the device table.
             text = f"{member.write_cache}, {_ORDERING_TEXTS.get(member.ordering, member.ordering)}"
-            text += "; declared protected" * (member.uuid in array.protected_cache)
+            text += "; declared protected" if member.uuid in array.protected_cache else ""
             yield _row(f"Member {member.number} Cache", printable(text))
     if thin := [str(member.number) for member in members if member.thin]:
         yield _row("Thin Members", ", ".join(thin))

@@ -21,6 +21,7 @@ _NO_BLOCK_DESCRIPTORS: Final = 0x08
 _STANDARD_FORMAT: Final = 0x10
 _SAVABLE: Final = 0x80  # in the page's first byte
 _CACHE_ENABLED: Final = 0x04  # in the page's third byte
+_SUPPORTS_FUA: Final = 0x10  # in the header's device-specific byte
 _ANSWER_BYTES: Final = 64
 _SYNCHRONIZE_CACHE: Final = b"\x35" + bytes(9)
 
@@ -31,6 +32,7 @@ _declared: set[tuple[Path, int]] = set()
 class _Page(NamedTuple):
     data: bytes
     is_long: bool  # The disk supports the commands of 10 bytes, and not only those of 6.
+    supports_fua: bool
 
     @property
     def has_cache_bit(self) -> bool:
@@ -49,8 +51,11 @@ def switch_off(disk: Path, fd: int, *, trial: bool) -> CacheState:
             return CacheState.DECLARED
     _declared.discard(instance)
     if not page.has_cache_bit:
+        if trial:
+            return CacheState.OFF
+        _end_unsupported_fua(disk, page)
         # Another host may have switched it off, so the disk can still forget that.
-        if not (trial or _gets_flushes(disk)) and _may_change(fd):
+        if not _gets_flushes(disk) and _may_change(fd):
             _keep_flushes(disk)
         return CacheState.OFF
     if not _may_change(fd):
@@ -63,6 +68,7 @@ def switch_off(disk: Path, fd: int, *, trial: bool) -> CacheState:
         return CacheState.KEPT_ON
     with suppress(UnsupportedCommandError):
         passthrough.scsi_write(fd, "SYNCHRONIZE CACHE", _SYNCHRONIZE_CACHE)
+    _end_unsupported_fua(disk, after)
     _keep_flushes(disk)
     return CacheState.SWITCHED_OFF
 
@@ -90,6 +96,17 @@ def _is_overridden(disk: Path, fd: int) -> bool:
     return page is not None and page.has_cache_bit
 
 
+def _end_unsupported_fua(disk: Path, page: _Page) -> None:
+    """Without its cache, Linux's SCSI target rejects FUA writes (target_check_fua). This host goes
+    on sending them until a rescan, which reads the disk's mode only if nothing overrides that."""
+    if page.supports_fua or read_attribute(disk, "queue/fua") != "1":
+        return
+    for attribute in disk.glob("device/scsi_disk/*/cache_type"):
+        with suppress(OSError):  # The override ends even if the disk refuses the command.
+            attribute.write_text("write through\n")
+    (disk / "device/rescan").write_text("1")
+
+
 def _keep_flushes(disk: Path) -> None:
     """A disk without a size is left alone, because only a write-through disk gets its rescan."""
     if read_attribute(disk, "size") != "0":
@@ -114,7 +131,8 @@ def _read_page(fd: int, values: int) -> _Page | None:
             is_long = len(request) == 10
             data = answer[8 + int.from_bytes(answer[6:8]) if is_long else 4 + answer[3] :]
             if len(data) > 2 and data[0] & ~_SAVABLE == _CACHING_PAGE and data[1]:
-                return _Page(data[: 2 + data[1]], is_long)
+                has_fua = bool(answer[3 if is_long else 2] & _SUPPORTS_FUA)
+                return _Page(data[: 2 + data[1]], is_long, has_fua)
     return None
 
 

@@ -22,6 +22,7 @@ class ScsiDisk:
     has_page: bool = True
     is_ready: bool = True
     is_overridden: bool = False  # by `temporary write through`
+    supports_fua: bool = True
     is_saved: bool = False
     commands: list[int] = field(default_factory=list)
 
@@ -37,7 +38,8 @@ class ScsiDisk:
             return ILLEGAL_REQUEST
         if cdb[0] in (0x1A, 0x5A):
             bit = self.is_changeable if cdb[2] >> 6 else self.caches
-            header = bytes(7) + b"\x08" if is_long else bytes(3) + b"\x08"
+            fua = 0x10 * self.supports_fua
+            header = bytes([0, 0, 0, fua, 0, 0, 0, 8] if is_long else [0, 0, fua, 8])
             page = bytes([0x08 | 0x80 * self.can_save, 18, 0x11 | 4 * bit]) + b"\x07" * 17
             return header + b"\xff" * 8 + page  # It ignores the wish for no block descriptor.
         assert data == bytes(8 if is_long else 4) + b"\x08\x12\x11" + b"\x07" * 17

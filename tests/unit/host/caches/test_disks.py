@@ -69,6 +69,16 @@ def test_an_override_of_the_queue_is_not_undone_by_a_rescan(storage):
     assert switch_off(disk) is CacheState.DECLARED and model.caches
 
 
+@pytest.mark.parametrize("caches", [False, True])
+@pytest.mark.parametrize("supports_fua", [False, True])
+def test_a_disk_that_has_stopped_supporting_fua_is_rescanned(storage, caches, supports_fua):
+    disk = storage.scsi("sda", ScsiDisk(caches, supports_fua=supports_fua))
+    storage.put("sda", {"queue/fua": "1"})
+    switch_off(disk)
+    assert (disk / "device/rescan").exists() != supports_fua
+    assert write_cache_mode(disk) == "write back"
+
+
 def test_a_path_that_is_down_gets_no_command(storage):
     disk = storage.scsi("sda", model := ScsiDisk())
     storage.put("sda", {"device/state": "blocked"})
