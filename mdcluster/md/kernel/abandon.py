@@ -43,7 +43,8 @@ def blocks_io(array: ArrayDir) -> bool:
     if any("blocked" in member.flags for member in members):
         return True
     gated = (m.block_dir for m in members if is_error_gate(m.block_dir) and "faulty" not in m.flags)
-    return any(_existing_gate_device(device).failed_paths()[0] for device in gated)
+    gates = map(_existing_gate_device, gated)
+    return any(gate.failed_paths()[0] or gate.guard.is_tripped for gate in gates)
 
 
 class ForcedIoFailure:

@@ -3,13 +3,15 @@
 import asyncio
 import mmap
 import os
+import signal
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
-from mdcluster.md.kernel.abandon import ForcedIoFailure
+from mdcluster.md.kernel.abandon import ForcedIoFailure, blocks_io
 from mdcluster.md.kernel.error_gates.state import GatePhase, GatePolicy
 from mdcluster.md.kernel.linux.dm import DmDevice
 from mdcluster.md.kernel.parts.member_failures import BAD_BLOCKS_MAX
@@ -189,10 +191,39 @@ async def test_a_shutdown_fails_the_write_that_a_guard_holds(scsi, lab, monkeypa
     async with daemon_down(lab, state):
         break_one_leg(guard, monkeypatch)
         writing = await assert_blocks(writing_a_clean_chunk())
+        assert blocks_io(folder)
         failure = ForcedIoFailure((folder,))
         failure.fail_gates()
         await wait_until(lambda: failure.advance() and writing.done())
     assert isinstance(writing.exception(), OSError)
+
+
+@pytest.mark.parametrize("scsi", ["linear"], indirect=True)
+async def test_a_signal_does_not_spoil_a_reset_that_waits_for_the_disk(scsi, lab):
+    """The daemon's exit is such a signal. No later reset could finish after a spoilt one."""
+    state = await started(lab, array())
+    guard = gate_of(lab).device.guard
+    path = f"/dev/dm-{guard.device.status().number[1]}"
+    async with daemon_down(lab, state):
+        scsi.protect(True)
+        with pytest.raises(OSError, match="Input/output error"):
+            write(path, 0, DATA)
+        scsi.protect(False)
+        sh("dmsetup", "suspend", "--nolockfs", "map")
+        writing = await assert_blocks(
+            asyncio.to_thread(write, path, DATA_OFFSET_SECTORS * 512, DATA)
+        )
+        resetting = threading.Thread(target=guard.reset)
+        resetting.start()
+        await asyncio.sleep(OBSERVE_S)
+        before = signal.signal(signal.SIGUSR1, lambda *_: None)
+        signal.pthread_kill(resetting.ident, signal.SIGUSR1)
+        await asyncio.sleep(OBSERVE_S)
+        sh("dmsetup", "resume", "map")
+        await writing
+        resetting.join()
+        signal.signal(signal.SIGUSR1, before)
+        assert not guard.is_tripped
 
 
 @pytest.mark.parametrize("scsi", ["linear"], indirect=True)

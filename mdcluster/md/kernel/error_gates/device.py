@@ -376,9 +376,10 @@ class GateDevice:
     @property
     def drops_flushes(self) -> bool:
         """Whether the error gate drops flushes that the disk needs. A device-mapper device keeps
-        the cache mode that its disk had when the table was loaded."""
-        gate_mode = read_attribute(_sysfs_dir(_major_minor(self.major_minor)), "queue/write_cache")
-        if gate_mode != "write through":
+        the cache mode that its disk had when the table was loaded. A guard may have been reset
+        while its disk was write-protected and showed no cache. It then drops the writes' FUA."""
+        layers = _major_minor(self.major_minor), self.guard.path
+        if "write through" not in (write_cache_mode(_sysfs_dir(one)) for one in layers if one):
             return False
         return write_cache_mode(_sysfs_dir(_major_minor(self.disk_major_minor))) == "write back"
 

@@ -137,6 +137,7 @@ class ErrorGate:
 
     def check_guard(self) -> None:
         if self.device.guard.is_tripped:
+            self.begin_outage()  # A held write fails no path, and the reset needs an idle disk.
             self._guard_routine.run()
 
     def _reset_guard(self) -> None:

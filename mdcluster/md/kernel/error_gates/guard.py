@@ -11,16 +11,25 @@ some writes untried, and holds those that only one leg has failed. A reset ends 
 
 A tripped table must never be resumed. dm-mirror would copy the failed sectors onto themselves,
 which could undo another host's write. So every change swaps in a new table.
+
+A swap must never wait for the disk. The daemon's exit would interrupt it, and dm-mirror does not
+undo an interrupted suspend. Every later swap or removal would then hang until the host is rebooted
+(dm-region-hash.c, dm_rh_stop_recovery). So the writes in flight are awaited before the swap.
 """
 
 import threading
+import time
 from typing import Final
 
+from mdcluster.host.blockdev import read_attribute
+from mdcluster.md.kernel.error_gates import probes
 from mdcluster.md.kernel.error_gates.redirect import Targets, extended
 from mdcluster.md.kernel.linux.dm import DmDevice
+from mdcluster.md.kernel.linux.sysfs import SYS
 
 _REGION_SECTORS: Final = 8
 _SOUND_LEGS: Final = "AA"
+_DRAIN_POLL_S: Final = 0.05
 
 
 class Guard:
@@ -43,7 +52,7 @@ class Guard:
         return bool(self.path) and _SOUND_LEGS not in self.device.status().fields
 
     def reset(self) -> None:
-        """Hand the held writes to the gate, and wait for the writes in flight."""
+        """Wait for the writes in flight, and hand the held ones to the gate, which is closed."""
         with self._lock:
             if self.is_tripped:
                 self._swap_table(self.device.targets())
@@ -54,5 +63,20 @@ class Guard:
             self._swap_table(extended(self.device.targets()[:1], self._disk, disk_sectors))
 
     def _swap_table(self, targets: Targets) -> None:
+        while _has_writes_in_flight(self.path) and not (self.is_tripped and self._is_disk_idle()):
+            time.sleep(_DRAIN_POLL_S)
         # A held write that was requeued would reach the disk even if the gate has closed since.
         self.device.set_targets(targets, may_requeue=False)
+
+    def _is_disk_idle(self) -> bool:
+        """If so, the guard holds the writes that are left. A disk does not count the requests that
+        wait for its path, but a read waits with them."""
+        if _has_writes_in_flight(self._disk):
+            return False
+        major, minor = map(int, self._disk.split(":"))
+        probes.can_read(f"/dev/{(SYS / 'dev/block' / self._disk).resolve().name}", (major, minor))
+        return not _has_writes_in_flight(self._disk)
+
+
+def _has_writes_in_flight(number: str) -> bool:
+    return read_attribute(SYS / "dev/block" / number, "inflight").split()[1:] not in ([], ["0"])
