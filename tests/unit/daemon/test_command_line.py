@@ -81,7 +81,8 @@ def test_an_address_that_this_host_lacks_is_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A missing address is a warning if the node has another address, and an error otherwise."""
-    assert check(tmp_path, LOCAL.replace(" a", ",192.0.2.1 a")) == 0
+    private = "[network]\nprivate = ['192.0.2.1']\n"
+    assert check(tmp_path, LOCAL.replace(" a", ",192.0.2.1 a"), private) == 0
     assert "warning: address 192.0.2.1 of node 'a' is not configured" in capsys.readouterr().err
     assert check(tmp_path, "192.0.2.1 a\n192.0.2.3 b\n192.0.2.4 c\n") == 4
     assert "mdclusterd: address 192.0.2.1 of node 'a'" in capsys.readouterr().err
