@@ -31,7 +31,8 @@ _IDENTITY_LINE = re.compile(
     rb"mdcluster-node 1 ([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}) crc32 ([0-9a-f]{8})\n"
 )
 _FILE_BYTES_MAX = 256
-_NON_STATE_FILES = frozenset({LOCK_FILE, IDENTITY_FILE, KEYS_DIR, "lost+found"})
+SELF_TEST_FILE = "self-test.json"
+_NON_STATE_FILES = frozenset({LOCK_FILE, IDENTITY_FILE, KEYS_DIR, SELF_TEST_FILE, "lost+found"})
 _LOST_IDENTITY_ADVICE = (
     "restore only that file from a backup, never the other state, or empty the directory and "
     "replace the node (docs/guide/NODES.md#replace-a-node)"

@@ -22,6 +22,7 @@ from mdcluster.config.identity import (
     load_or_create_identity,
 )
 from mdcluster.daemon.exit_codes import EXIT_STATE_FULL, EXIT_STATE_UNUSABLE, exit_code
+from mdcluster.md.kernel.selftest.record import SelfTestRecord, write_record
 from tests.unit.limits import LIMIT_S
 
 
@@ -183,3 +184,12 @@ def test_a_full_state_directory_is_tried_again(
     unit = Path(__file__).parents[3].joinpath("daemon/mdclusterd.service").read_text()
     (never,) = (line for line in unit.splitlines() if line.startswith("RestartPreventExitStatus="))
     assert str(EXIT_STATE_FULL) not in never
+
+
+def test_a_node_gets_its_identity_after_the_self_test_of_its_set_up(tmp_path: Path) -> None:
+    write_record(tmp_path, SelfTestRecord("a kernel", None))
+    lock = StateLock.acquire(tmp_path)
+    try:
+        assert load_or_create_identity(lock).new
+    finally:
+        lock.release()

@@ -10,9 +10,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from mdcluster.config.identity import SELF_TEST_FILE
 from mdcluster.host.files import Sync, replace_file
 
-RECORD_FILE: Final = "self-test.json"
+RECORD_FILE: Final = SELF_TEST_FILE
 
 
 @dataclass(frozen=True, slots=True)
