@@ -100,10 +100,11 @@ def test_rolling_upgrade_under_a_mounted_array(lab):  # noqa: PLR0915
         assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}, cluster.logs(200)
 
     cluster.use_keys()
-    for guest in lab.guests:
-        cluster.configure(guest, timing=TIMING)
-        start(guest.name, old[guest.name])
-    assert cluster.status(cluster.writer()).version == version
+    with cluster.hiding_self_test():
+        for guest in lab.guests:
+            cluster.configure(guest, timing=TIMING)
+            start(guest.name, old[guest.name])
+        assert cluster.status(cluster.writer()).version == version
     legs = [cluster.image("d1"), cluster.image("d2")]
     for leg in legs:
         fill_with_noise(leg, 1)
@@ -213,13 +214,14 @@ def until_gated(cluster, guests):
 def start_old_cluster(cluster, commit):
     """Start a release's daemons, with a degraded raid1 and a raid10 that resyncs slowly."""
     cluster.use_keys()
-    for guest in cluster.lab.guests:
-        python = released.install(guest.machine.folder / f"{commit}-{uuid4()}", commit)
-        cluster.command = [*python, "-m", "mdcluster.daemon.main"]
-        # These daemons always start together, so none has to wait long for another.
-        cluster.configure(guest, timing=TIMING | {"evict_ms": 30000})
-        cluster.start(guest.name)
-    cluster.writer()
+    with cluster.hiding_self_test():
+        for guest in cluster.lab.guests:
+            python = released.install(guest.machine.folder / f"{commit}-{uuid4()}", commit)
+            cluster.command = [*python, "-m", "mdcluster.daemon.main"]
+            # These daemons always start together, so none has to wait long for another.
+            cluster.configure(guest, timing=TIMING | {"evict_ms": 30000})
+            cluster.start(guest.name)
+        cluster.writer()
     for disk in MEMBERS["data"]:
         fill_with_noise(cluster.image(disk), 1)
     for words in (

@@ -53,9 +53,11 @@ def _start_anew(made: BenchCluster, pythons: Mapping[str, Sequence[str]]) -> Non
     made.forget_all()
     made.use_keys()  # The older release does not know `[network]`.
     made.lab.each(made.configure)
-    for name, python in pythons.items():
-        made.command = (*python, "-m", "mdcluster.daemon.main")
-        made.start(name)
+    with made.hiding_self_test():
+        for name, python in pythons.items():
+            made.command = (*python, "-m", "mdcluster.daemon.main")
+            made.start(name)
+        made.writer()
 
 
 def _once(made: BenchCluster) -> Round:

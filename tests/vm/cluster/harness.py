@@ -13,10 +13,12 @@ import re
 import signal
 import time
 import uuid
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from mdcluster.config.identity import SELF_TEST_FILE
 from mdcluster.control.arrays import ArrayDetail, MemberStateName
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
@@ -85,6 +87,14 @@ class VmCluster:
         keys = self.lab.each(lambda guest: guest.run("mdclusterd --keygen", timeout_s=TIMEOUT_S))
         self._keys = {x.name: key.out.strip() for x, key in zip(self.lab.guests, keys, strict=True)}
         self.private = []
+
+    @contextmanager
+    def hiding_self_test(self) -> Iterator[None]:
+        """An earlier release refuses its first start beside the lab's record of a self-test."""
+        record = f"/var/lib/mdcluster/{SELF_TEST_FILE}"
+        self.lab.each(lambda guest: guest.run(f"mv {record} /run/"))
+        yield
+        self.lab.each(lambda guest: guest.run(f"mv /run/{SELF_TEST_FILE} {record}"))
 
     def configure(self, guest: Guest, *, timing: Mapping[str, int] | None = None) -> None:
         """Write and sync the guest's `/etc/clusterips` and `/etc/mdcluster.toml`."""
