@@ -22,6 +22,7 @@ from mdcluster.core.model.changes import (
 from mdcluster.core.model.cluster import ClusterState, Entry, Voter
 from mdcluster.core.model.ids import CLUSTER_KEY, CommitVersion, NodeId
 from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.rules.protected_caches import with_protected_caches
 from mdcluster.members.adoption import plan_adoption, read_plain_member
 from mdcluster.members.discovery.device_scan import ExclusiveLock
 from mdcluster.members.errors import MembersError
@@ -330,6 +331,13 @@ async def test_a_nonce_left_behind_is_not_put_back(array: PlainArray, tmp_path: 
     await commit_adoption(other, adopt(array.paths))
     await other.members.claims.drop_nonces(OP)
     assert file_contents(array.paths) == before
+
+
+async def test_a_protected_cache_is_recorded_by_the_adoption(array, tmp_path):
+    change = adopt(array.paths)
+    declared = with_protected_caches(change, {change.members[1].device})
+    made = await commit_adoption(Host(tmp_path), declared)
+    assert [member.protected_cache for member in state_of(made).members[:2]] == [False, True]
 
 
 async def test_members_that_changed_meanwhile(array: PlainArray, tmp_path: Path) -> None:

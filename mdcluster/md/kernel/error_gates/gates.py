@@ -71,7 +71,8 @@ def is_reachable(disk: Disk) -> bool:
 
 class ErrorGate:
     """One member's error gate. `MemberTable.add` sets its callbacks: `list_mirrors`,
-    `is_last_copy`, and `on_member_failing`, which is called to propose the member's failure."""
+    `is_last_copy`, `before_reopening`, and `on_member_failing`, which is called to propose the
+    member's failure."""
 
     def __init__(
         self, disk: Disk, device: GateDevice, policy: GatePolicy, dm_position: GatePosition
@@ -82,6 +83,7 @@ class ErrorGate:
         self.list_mirrors: ListMirrors = lambda: [[]]
         self.is_last_copy: Callable[[], bool] = lambda: False
         self.on_member_failing: Callable[[], None] = lambda: None
+        self.before_reopening: Callable[[], None] = lambda: None
         self.failure_report_count = 0
         self.path_errors = 0
         self._dm_position = dm_position
@@ -393,7 +395,13 @@ class ErrorGate:
 
     def _new_own_probe(self) -> ReadProbe:
         retry_ms = self.state.policy.retry_ms
-        return ReadProbe(lambda: is_reachable(self.probed_disk), retry_ms, self._on_probe_done)
+        return ReadProbe(self._is_disk_ready, retry_ms, self._on_probe_done)
+
+    def _is_disk_ready(self) -> bool:
+        """Only this probe's answer ends an outage, so every reopening follows the preparation."""
+        if answers := is_reachable(self.probed_disk):
+            self.before_reopening()
+        return answers
 
     def _poll(self, disk: Disk) -> Reachability:
         if disk not in self._other_probes:

@@ -96,6 +96,22 @@ def test_an_old_probe_does_not_fail_the_io_of_a_last_copy(monkeypatch, has_retur
     assert gate.phase is phase
 
 
+def test_a_disk_that_answers_again_is_prepared_before_its_gate_reopens(monkeypatch):
+    clock_ms, answers, phases = Mock(return_value=1), Mock(), []
+    for module in (probes, gates_module):
+        monkeypatch.setattr(module, "Routine", Mock())
+        monkeypatch.setattr(module, "monotonic_ms", clock_ms)
+    monkeypatch.setattr(gates_module, "is_reachable", answers)
+    device = Mock(member_is_gone=False, redirects_reads=False, guard=Mock(is_tripped=False))
+    gate = ErrorGate(Disk("/dev/x", (7, 1)), device, GatePolicy(RETRY_MS), GatePosition.OPEN)
+    gate.before_reopening = lambda: phases.append(gate.phase)
+    gate.begin_outage()
+    for clock_ms.return_value, answers.return_value in ((1000, False), (2000, True)):
+        gate._probe._read()
+        gate._probe_and_advance()
+    assert (phases, gate.phase) == ([GatePhase.OUTAGE], GatePhase.RETRYING)
+
+
 def test_a_gate_is_checked_after_its_own_events_and_after_a_check_that_failed(monkeypatch):
     every, gate, counts = ErrorGates(GatePolicy()), Mock(), [1, 1, 1, 2]
     every._gates[7, 1] = gate
