@@ -4,7 +4,7 @@
 list with the new code before it replaces a file. So each check in `CHECKS` obeys these rules:
 
 * It changes nothing, and takes no lock. The previous release's daemon may be running.
-* It reads the host and the `NodeFacts`, and needs no daemon. Its calls may block.
+* It reads the host and the `CheckedNode`, and needs no daemon. Its calls may block.
 * It yields every danger that it finds, as an error that names its cure. The cure must be possible
   while the previous release is installed.
 
@@ -36,7 +36,7 @@ from mdcluster.runtime.journal.store import StoreError, read_entries
 
 
 @dataclass(frozen=True, slots=True)
-class NodeFacts:
+class CheckedNode:
     """A node's configuration, and the state that its daemon last stored."""
 
     settings: Settings
@@ -50,7 +50,7 @@ class NodeFacts:
 
 
 # A check in a lower layer takes only what it needs, as in `lambda node: check(node.settings)`.
-CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = (
+CHECKS: Final[tuple[Callable[[CheckedNode], Iterable[Finding]], ...]] = (
     lambda node: open_ports.keyless_links(node.settings, node.cluster_file),
     lambda node: open_ports.open_exports(node.settings),
     lambda node: open_ports.open_witness(node.settings),
@@ -66,7 +66,7 @@ CHECKS: Final[tuple[Callable[[NodeFacts], Iterable[Finding]], ...]] = (
 )
 
 
-def _paths_of_members(node: NodeFacts) -> list[str]:
+def _paths_of_members(node: CheckedNode) -> list[str]:
     devices = {one.device for state in node.arrays if not state.released for one in state.members}
     return [path for device, path in node.member_paths.items() if device in devices]
 
@@ -84,7 +84,7 @@ def find_dangers(
     except StoreError as error:
         entries = []
         found += errors(Topic.HOST, str(error))
-    node = NodeFacts(
+    node = CheckedNode(
         settings,
         settings_file,
         cluster_file,

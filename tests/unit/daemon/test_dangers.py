@@ -27,7 +27,7 @@ def store_cluster(folder: Path) -> None:
 
 
 def test_check_lists_every_danger_and_changes_nothing(tmp_path, monkeypatch, capsys):
-    def of_cluster(node: dangers.NodeFacts) -> Iterator[Finding]:
+    def of_cluster(node: dangers.CheckedNode) -> Iterator[Finding]:
         assert node.cluster is not None
         yield from errors(Topic.HOST, f"{node.own_node.name} of {node.cluster.name}")
 
