@@ -35,7 +35,7 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.host.blockdev import ERROR_GATE_PREFIX, read_attribute, write_cache_mode
-from mdcluster.md.kernel.error_gates.guard import Guard
+from mdcluster.md.kernel.error_gates.guard import BitmapGuard
 from mdcluster.md.kernel.error_gates.redirect import (
     Redirect,
     extended,
@@ -68,7 +68,7 @@ class GateDevice:
         self._hold = DmDevice(f"{name}-hold")  # exists only while the park device delays reads
         self._read_release: StartedCall[None] | None = None
         self._shim = DmDevice(f"{name}-path")
-        self.guard = Guard(DmDevice(f"{name}-guard"), _major_minor(disk_major_minor))
+        self.guard = BitmapGuard(DmDevice(f"{name}-guard"), _major_minor(disk_major_minor))
         self._main_path = self._park_device_path = ""  # dm-multipath's two paths, as MAJOR:MINOR
         self._sectors = 0
         self.major_minor = (0, 0)

@@ -32,7 +32,7 @@ _SOUND_LEGS: Final = "AA"
 _DRAIN_POLL_S: Final = 0.05
 
 
-class Guard:
+class BitmapGuard:
     def __init__(self, device: DmDevice, disk: str) -> None:
         self.device, self._disk = device, disk
         self.path = ""  # MAJOR:MINOR. A gate that an older release has made gets its guard later.
