@@ -70,6 +70,7 @@ EXCHANGES = [
     (calls.MARK_MEMBER, MarkRequest("r", "m"), "r m", None, "null"),
     (calls.MEMBER_ERROR, "m", "m", "gone", '"gone"'),
     (calls.MEMBER_ERROR, "m", "m", None, '""'),
+    (calls.MAY_ASSEMBLE, "r", "r", True, "true"),
     (calls.FORECAST_FACTS, 10, "10", NodeFacts(5, unfit=(Unfitness("r", "x"),)), IN_OLD_CODE),
     (calls.FORECAST_FACTS, 0, "0", None, "null"),
     (calls.FORECAST_FACTS_CHANGED, None, "", None, "null"),
@@ -115,13 +116,15 @@ OLD_CLASSES = {
     Draft: "requests._failover.guests Draft",
     PreparedGuests: "requests._failover.guests Prepared",
 }
+NEW_FACTS = ', "has_programs": null'
+"""The previous release ignores unknown keys in a node's facts."""
 REWRITE = """
 import importlib, json, sys
 from mdcluster.control.json_records import from_json, to_json
 for line in sys.stdin:
     module, name, text = line.split(" ", 2)
     kind = getattr(importlib.import_module(f"mdcluster.{module}"), name)
-    print(json.dumps(to_json(from_json(kind, json.loads(text), name))))
+    print(json.dumps(to_json(from_json(kind, json.loads(text), name, strict=name != "NodeFacts"))))
 """
 
 SPEC = Spec((records.VolumeSpec("r"),))
@@ -188,7 +191,8 @@ def test_the_previous_release_knows_each_name(old_tree):
     source = "".join(path.read_text() for path in old_tree.rglob("*.py"))
     names = [call.name for call in declared(calls, RemoteCall)]
     assert len({*names}) == len(names)
-    assert [name for name in names if f'"{name}"' not in source] == ["guests_safeguards"]
+    new = {name for name in names if f'"{name}"' not in source}
+    assert new == {"guests_safeguards", "may_assemble"}
 
 
 def test_arguments_and_results_are_sent_as_before(old_python):
@@ -202,7 +206,8 @@ def test_arguments_and_results_are_sent_as_before(old_python):
                 assert actual == expected, call.name
     lines = "".join(f"{OLD_CLASSES[kind]} {text}\n" for kind, text in of_records)
     rewritten = subprocess.check_output([*old_python, "-c", REWRITE], input=lines, text=True)
-    assert rewritten.splitlines() == [text for _, text in of_records]
+    known = [text.replace(NEW_FACTS, "") for _, text in of_records]
+    assert rewritten.splitlines() == known
 
 
 async def test_an_agent_of_the_previous_release_answers_each_question(old_python, tmp_path_factory):
