@@ -47,11 +47,13 @@ def test_only_the_command_migrates_a_guest(cluster):
     assert_succeeded(mdcadm(cluster, "a", *words(cluster, "a", "b"), "--dry-run"))
     assert_only_on(cluster, "a")
 
+    a.define(a.definition("web").replace("</name>", "</name><title>for the next boot</title>"))
     done = mdcadm(cluster, "a", *words(cluster, "a", "b"), "--json")
     assert_succeeded(done)
     schemas.check("change", json.loads(done.stdout))
     assert_only_on(cluster, "b")
     assert b.boots("web") == 0 and "mdcluster:migration" not in b.definition("web")
+    assert "for the next boot" in b.definition("web")
 
     # A copy of the running guest's XML has the used ticket, which admits nothing.
     a.define(b.virsh("dumpxml", "web").stdout)

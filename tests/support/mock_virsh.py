@@ -148,7 +148,8 @@ def define(options):
 
 def dumpxml(options):
     name = options["domain"]
-    print(live_definition(name) if pid_of(ROOT, name) else definition(name))
+    is_live = pid_of(ROOT, name) and "inactive" not in options
+    print(live_definition(name) if is_live else definition(name))
 
 
 def start(options):
@@ -232,10 +233,13 @@ def on_host(uri, work):
 def migrate(options):
     """As with libvirtd, the job outlasts its virsh."""
     running_pid(name := options["domain"])
-    live = live_definition(name)
+    live, xml = live_definition(name), definition(name)
     if "xml" in options:
         with open(options["xml"]) as file:
-            live = file.read()
+            live = xml = file.read()  # as in libvirt's qemuMigrationSrcRun
+    if "persistent-xml" in options:
+        with open(options["persistent-xml"]) as file:
+            xml = file.read()
     remove(f"mock/{name}.abort")
     write(f"mock/{name}.job", "copying")
     answer, answering = os.pipe()
@@ -249,7 +253,7 @@ def migrate(options):
     for _ in range(3):
         os.open(os.devnull, os.O_RDWR)
     try:
-        run_migration(name, options["desturi"], live, is_suspended="suspend" in options)
+        run_migration(name, options["desturi"], live, xml, is_suspended="suspend" in options)
     except Refusal as refusal:
         error = str(refusal)
     else:
@@ -274,8 +278,8 @@ def state_files(xml):
     return [path for path in (domain.findtext("os/nvram"), tpm) if path]
 
 
-def run_migration(name, uri, live, *, is_suspended):
-    xml, pid = definition(name), running_pid(name)
+def run_migration(name, uri, live, xml, *, is_suspended):
+    pid = running_pid(name)
     files = {path: read(path) for path in state_files(xml)}
     hold_at(name, "copying")
 

@@ -108,11 +108,14 @@ class UnmanagedMigration:
     async def _send(
         self, is_wanted: Callable[[], bool], on_progress: Callable[[int], None]
     ) -> MigrationResult:
-        # The target stores the guest's persistent definition, which `--xml` does not replace.
-        dump = "dumpxml", "--domain", self._guest, "--migratable", "--security-info"
-        async with as_file(with_ticket(await self._here.call(*dump), self._node)) as path:
+        dump = "dumpxml", "--domain", self._guest, "--security-info"
+        live = with_ticket(await self._here.call(*dump, "--migratable"), self._node)
+        # Unless it is given the definition, newer libvirt stores `--xml` as that on the target.
+        definition = await self._here.call(*dump, "--inactive")
+        async with as_file(live) as live_path, as_file(definition) as definition_path:
+            options = f"--xml={live_path}", f"--persistent-xml={definition_path}"
             with suppress(VirshError):
-                return await self._sender.run(is_wanted, on_progress, f"--xml={path}")
+                return await self._sender.run(is_wanted, on_progress, *options)
         return await self._settle()
 
     async def _settle(self) -> MigrationResult:
