@@ -35,3 +35,14 @@ def refuse_open_access(
     # A node with a key has lost it from clusterips. That is no state that it has run with.
     if not is_in_service or (keyless and newest_public_key(state_dir)):
         raise ConfigError("\n".join((*keyless, *readable, *others)))
+
+
+def refuse_opening(before: tuple[Settings, ClusterFile], new: tuple[Settings, ClusterFile]) -> None:
+    """Raise ConfigError if a reload would open the links or the witness to anyone.
+
+    The cluster would run on, and no daemon would start after the next stop of all hosts.
+    """
+    known = {one.topic for one in (*keyless_links(*before), *open_witness(before[0]))}
+    found = *keyless_links(*new), *open_witness(new[0])
+    if opened := [one.text for one in found if one.topic not in known]:
+        raise ConfigError("\n".join(opened))

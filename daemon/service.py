@@ -19,6 +19,7 @@ from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.timing import vote_delay_ms
 from mdcluster.core.view import NodeView
 from mdcluster.daemon import secret_files, startup
+from mdcluster.daemon.access import refuse_opening
 from mdcluster.daemon.checks.advice import daemon_advice
 from mdcluster.daemon.checks.config import configuration_findings
 from mdcluster.daemon.frontend import CONTROL_SOCKET, Frontend
@@ -193,6 +194,8 @@ class Service:
                 f"{clusterips}: running node {name} would be cut off by its new name or address; "
                 "stop its daemon first and start it after the reload"
             )
+        live = self._live_config
+        refuse_opening((live.settings, live.config.cluster_file), (settings, new))
         secrets = [*secret_files.node_secrets(settings, self._live_config.config.settings_file)]
         secret_files.close_or_refuse(secrets, partial(log.warning, "%s"))
         key = load_key_pair(self._live_config.settings.paths.state_dir, line, clusterips)
