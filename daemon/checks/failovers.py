@@ -1,12 +1,22 @@
 """The dangers among the stored failovers."""
 
-from collections.abc import Iterable, Iterator
+import os
+import re
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
 
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.rules.failover import nesting
 from mdcluster.core.rules.failover.lifecycle import nesting_refusal
+from mdcluster.failover.guests.domain import GuestError, parse_domain
+from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.safeguards import HOOK
+
+_ARRAY_NAMES: Final = (r"(.+)", r"(.*\d)p\d+", r"(.*\D)\d+")
 
 
 def nested_mounts(cluster: ClusterState | None, states: Iterable[ArrayState]) -> Iterator[Finding]:
@@ -24,3 +34,45 @@ def nested_mounts(cluster: ClusterState | None, states: Iterable[ArrayState]) ->
             nodes = [one.node for one in clashes if one.nesting == nested]
             refusal = nesting_refusal(nested, nodes, arrays)
             yield from errors(Topic.HOST, f"the failover of {name}: {refusal}")
+
+
+def unlisted_guests(
+    cluster: ClusterState | None, states: Iterable[ArrayState], root: Path
+) -> Iterator[Finding]:
+    """Yield each guest that a failover may start by a unit or a program, instead of by `--guest`.
+
+    That works only until the installation brings libvirt's hook, and the next takeover would fail.
+    """
+    if cluster is None or os.access(root / HOOK, os.X_OK):
+        return
+    names = {state.uuid: state.name for state in states}
+    listed = {guest for one in cluster.failovers for guest in one.config.services.guests}
+    failover_of = {
+        names.get(array): names.get(one.key, one.key)
+        for one in cluster.failovers
+        for array in one.config.services.arrays
+    }
+    for guest, source in sorted(set(_guest_disks(LibvirtFiles(root)))):
+        failover = failover_of.get(_array_of(source, names.values()) or "")
+        if failover and guest not in listed:
+            yield from errors(
+                Topic.HOST,
+                f"libvirt's hook will no longer let the guest {guest} start, because the failover "
+                f"of {failover} has its disk {source} but does not name it; run mdcadm --failover "
+                f"{failover} with --guest for each of its guests, in place of a unit that starts "
+                f"them, or run virsh undefine {guest} if it is unused",
+            )
+
+
+def _guest_disks(files: LibvirtFiles) -> Iterator[tuple[str, str]]:
+    domains = [*map(files.live_domain, files.started_guests())]
+    for path in files.definition_file("any").parent.glob("*.xml"):
+        with suppress(GuestError, OSError):
+            domains.append(parse_domain(files.definition(path.stem)))
+    return ((one.name, disk.source) for one in domains if one for disk in one.disks)
+
+
+def _array_of(path: str, names: Collection[str]) -> str | None:
+    """Return the array that the hook finds in a path, which may be that of a partition."""
+    matches = (re.fullmatch(rf"/dev/md(?:[/_]|(?=\d)){pattern}", path) for pattern in _ARRAY_NAMES)
+    return next((one[1] for one in matches if one and one[1] in names), None)

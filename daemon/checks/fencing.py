@@ -4,16 +4,21 @@ A method that cannot work does not count, so the first of them loses no data. It
 the previous release counted the method, and takeovers would now wait for an administrator.
 """
 
+import os
 from collections.abc import Collection, Iterator
 
 from mdcluster.config.clusterips import ClusterFile
+from mdcluster.config.fencing import FenceSettings
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
+from mdcluster.core.model.hazards import FenceHazard
 from mdcluster.core.rules.forecast.facts import Provider
 from mdcluster.daemon.keys import all_nodes_on_one_machine
 from mdcluster.fence.checks import metadata_of
 from mdcluster.fence.hazards import host_hazards, watchdog_problems
+from mdcluster.fence.reservations.commands import Lun, ReservationError
 from mdcluster.fence.reservations.power_loss import why_forgetful
+from mdcluster.fence.reservations.registrations import devices_matching
 from mdcluster.members.command_timeouts import late_write_problem
 
 _Problems = dict[Provider, list[str]]
@@ -40,7 +45,10 @@ def fencing_dangers(
             if (why := why_forgetful(path))
         ]
     # A host that has never seen a member only votes, so no takeover waits for its fence.
-    own = [*watchdog_problems(host_hazards(settings))] if fence.watchdog and members else []
+    hazards = host_hazards(settings) if fence.watchdog and members else ()
+    own = [*watchdog_problems(hazards)]
+    if own and fence.reservations:  # The watchdog has covered these gaps.
+        shared[Provider.RESERVATION] += _unreserved(fence, members)
     has_sites = len({node.site for node in file.voters if node.site}) > 1
     found: list[str] = []
     for voter in voters:
@@ -55,11 +63,34 @@ def fencing_dangers(
                 for text in _texts(methods)
             )
             continue
+        needs_agent = _is_left_without_method(methods)
         if fence.agent is not None and voter in fence.agent.nodes:
-            methods[Provider.AGENT] = [*filter(None, [metadata.why_ambiguous(fence.agent, voter)])]
+            unusable = metadata.why_unusable(fence.agent) if needs_agent else None
+            problems = unusable, metadata.why_ambiguous(fence.agent, voter)
+            methods[Provider.AGENT] = [*filter(None, problems)]
         if _is_left_without_method(methods):
             found += (f"no fencing method would work: {text}" for text in _texts(methods))
+        elif needs_agent and voter == name and FenceHazard.VIRTUAL not in hazards:
+            found += (
+                f"no fencing method would work if the power switch fails with this host: {text}"
+                for text in own
+            )
     yield from errors(Topic.FENCING, *dict.fromkeys(found))
+
+
+def _unreserved(fence: FenceSettings, members: Collection[str]) -> Iterator[str]:
+    listed = devices_matching(fence.reservations)
+    for path in filter(os.path.exists, sorted(members)):
+        if not (fence.reserve_all_members or os.path.realpath(path) in listed):
+            yield (
+                f"[fence] reservations does not list the member {path}; list it on all nodes, and "
+                "run mdcadm --reload on each"
+            )
+            continue
+        try:
+            Lun(path).check_support()
+        except ReservationError as error:
+            yield f"reservations cannot fence: {error}"
 
 
 def _is_left_without_method(methods: _Problems) -> bool:

@@ -1,11 +1,14 @@
 """The states of fencing that stop an upgrade, and those that must not."""
 
+from functools import partial
+
 import pytest
 
 from mdcluster.config.clusterips import parse_cluster_file
 from mdcluster.config.settings import parse_settings
 from mdcluster.core.model.hazards import FenceHazard
 from mdcluster.daemon.checks import fencing
+from mdcluster.fence.agent.metadata import AgentMetadata
 from mdcluster.host import blockdev
 
 KERNEL = "driver.kind = 'kernel'\n"
@@ -38,8 +41,29 @@ def dangers(monkeypatch):
 )
 def test_a_watchdog_that_stops_counting_needs_another_method(dangers, hazard, cure):
     assert cure in dangers(WATCHDOG, hazard)
-    assert not dangers(WATCHDOG + RESERVED, hazard) + dangers(WATCHDOG + AGENT, hazard)
+    assert not dangers(WATCHDOG + RESERVED, hazard)
     assert "site's loss" in dangers(WATCHDOG + AGENT, hazard, nodes=SITES)
+
+
+@pytest.mark.parametrize("hazard", [FenceHazard.SLEEPS, FenceHazard.FEEDS_IN_REBOOT])
+def test_an_agent_keeps_its_fallback_if_that_can_be_cured(dangers, hazard):
+    assert "if the power switch fails with this host" in dangers(WATCHDOG + AGENT, hazard)
+    assert not dangers(WATCHDOG + AGENT, hazard, FenceHazard.VIRTUAL)
+
+
+def test_reservations_replace_a_watchdog_only_on_the_members_that_they_cover(dangers, tmp_path):
+    (disk := tmp_path / "disk").touch()
+    of = partial(dangers, members=(str(disk),))
+    assert f"does not list the member {disk}" in of(WATCHDOG + RESERVED, FenceHazard.VIRTUAL)
+    everywhere = RESERVED + "fence.reserve_all_members = true\n"
+    assert f"reservations cannot fence: {disk}" in of(WATCHDOG + everywhere, FenceHazard.VIRTUAL)
+    assert not of(WATCHDOG + RESERVED) + of(RESERVED, FenceHazard.VIRTUAL)
+
+
+def test_an_agent_that_is_never_used_replaces_no_watchdog(dangers, monkeypatch):
+    monkeypatch.setattr(fencing, "metadata_of", lambda _: AgentMetadata(self_unfencing=True))
+    assert "needs unfencing" in dangers(WATCHDOG + AGENT, FenceHazard.VIRTUAL)
+    assert not dangers(AGENT, FenceHazard.VIRTUAL)
 
 
 def test_what_no_takeover_depends_on_stops_no_upgrade(dangers):
