@@ -16,7 +16,7 @@ from mdcluster.wire.codec import Codec
 from tests.fixtures.record_fields import ROOTS, by_name
 from tests.support.fingerprint import RELEASED_CLASS_NAMES
 
-FOLDERS = {5: "fc30869", 6: "level-6", 7: "level-7", 8: "level-8", 9: "level-9"}
+FOLDERS = {5: "fc30869", 6: "level-6", 7: "level-7", 8: "level-8", 9: "level-9", 10: "level-10"}
 pytestmark = [pytest.mark.extended, pytest.mark.parametrize("level", FOLDERS)]
 
 
