@@ -73,3 +73,13 @@ def test_a_real_fence_agent_in_the_sandbox(lab: Lab) -> None:
     assert "SCHED_RR" in node.run(f"chrt -p {show(node, 'MainPID')}").out
     assert "SCHED_OTHER" in node.read_text("/run/fence-agents/policy")
     assert node.run("mdcadm --test-fencing", timeout_s=TIMEOUT_S).out == "node1: power on: ok\n"
+
+
+def test_a_readable_password_does_not_keep_the_daemon_down(lab: Lab) -> None:
+    node = lab["node1"]
+    VmCluster(lab).configure(node)
+    install(node)
+    node.run("systemctl stop mdclusterd", timeout_s=TIMEOUT_S)
+    node.run("echo '# password = 1234' >>/etc/mdcluster.toml; chmod 644 /etc/mdcluster.toml")
+    node.run("systemctl start mdclusterd", timeout_s=TIMEOUT_S)
+    assert node.run("stat -Lc %a /etc/mdcluster.toml").out == "600\n"
