@@ -152,6 +152,9 @@ class _Keys:
             raise ReservationError(f"this host's key on {device} is gone")
         self.reserved_since_ms.setdefault(device, self._host.clock_ms())
 
+    async def require_lasting_keys(self, _device, *, retest):
+        """The simulated storage keeps its keys in a power cut."""
+
     async def is_unreachable(self, _device):
         return False
 
