@@ -15,7 +15,7 @@ AREAS = {
         "test_lab.py::test_a_power_cut_takes_what_was_not_synced_and_leaves_what_was[6.12]",
     ),
     "driver": Area(
-        "kernel_port block_size preemption selftest traces",
+        "kernel_port kernel_fitness block_size preemption selftest traces",
         "test_kernel_port.py::test_a_sample_of_the_driver_suite[6.12]",
     ),
     "gates": Area(

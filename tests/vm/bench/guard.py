@@ -16,7 +16,8 @@ from tests.vm.lab import Disk, Guest, Lab
 ARRAYS = 32
 MEMBER_MIB = 64
 DEPTHS = (1, 8)
-RUN_MS = 700
+RUN_MS = 150
+TURNS = (0, 1, 1, 0) * 5
 TARGET_RATIO = 0.97
 SIDES = ("with", "without")
 COSTS = {"seconds": "s", "MiB": "MiB", "threads": "threads"}
@@ -51,7 +52,7 @@ def _build(guest: Guest, number: int) -> dict[str, float]:
 
 def _write(guest: Guest) -> dict[str, float]:
     """The order of the runs cancels a steady drift of the machine's speed."""
-    runs = [(depth, number) for depth in DEPTHS for number in (0, 1, 1, 0)]
+    runs = [(depth, number) for depth in DEPTHS for number in TURNS]
     jobs = (f"--name=job --filename=/dev/md{n} --iodepth={d} --stonewall" for d, n in runs)
     results = run_fio(guest, f"--size=32M --runtime={RUN_MS}ms {' '.join(jobs)}", device="")
     found = dict.fromkeys((f"{side}/{depth}" for side in SIDES for depth in DEPTHS), 0.0)
