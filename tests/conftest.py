@@ -19,7 +19,9 @@ settings.load_profile("mdcluster")
 # A shell starts background jobs with SIGINT ignored, and the tests' child processes inherit this.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-os.environ["PATH"] = f"{Path(__file__).parent}/support/physical_host:{os.environ['PATH']}"
+os.environ["PATH"] = ":".join(
+    [f"{Path(__file__).parent}/support/physical_host", *os.get_exec_path()]
+)
 
 gc.set_threshold(50_000)  # The default collects garbage so often that it slows the imports.
 
