@@ -190,6 +190,6 @@ def _error_gate_waits(
         ends = f"{node} reaches the disk again, or the member is failed; a last copy never is"
         yield WaitInfo(names.get(array, array), text, 0, WaitCause.PATH.value, (device,), ends)
     for array, device in driver.ungated():
-        text = f"{device} has no error gate on {node}, so a path failure can lose writes"
+        text = f"{device} has no complete error gate on {node}, so a fault can lose writes"
         ends = "the array is writable and in sync, and a mirror works"
         yield WaitInfo(names.get(array, array), text, 0, WaitCause.UNGATED.value, (device,), ends)
