@@ -18,6 +18,16 @@ TimeoutStartSec=infinity
 Restart=always
 RestartSec=5
 """
+TRIGGERS = {
+    "spool.path": "[Path]\nPathExistsGlob=/srv/data/job-*\n",
+    "spool.service": "[Service]\nType=oneshot\n"
+    "ExecStart=sh -c 'test ! -e /run/crash-job && rm /srv/data/job-*'\n",
+    "greet.socket": "[Socket]\nListenStream=127.0.0.1:7000\nAccept=yes\nTriggerLimitBurst=3\n"
+    "TriggerLimitIntervalSec=4\n",
+    "greet@.service": "[Service]\nExecStart=echo hello\nStandardOutput=socket\n",
+    "broken.socket": "[Socket]\nListenStream=127.0.0.1:7001\n",
+    "broken.service": "[Service]\nExecStart=false\n",
+}
 FSCK = """#!/bin/sh
 echo $$ >/run/fsck.pid
 while test -e /run/slow; do sleep 1; done
@@ -55,6 +65,8 @@ class Hosts(InstalledCluster):
     def install(self):
         for guest in self.lab.guests:
             guest.write_text("/etc/systemd/system/app.service", UNIT)
+            for name, text in TRIGGERS.items():
+                guest.write_text(f"/etc/systemd/system/{name}", text)
             guest.write_text("/usr/local/sbin/fsck", FSCK)
         self.lab.each(lambda guest: shell(guest, PREPARE.format(n=guest.name[-1])))
         super().install()
@@ -117,6 +129,21 @@ def test_a_unit_that_restarts_for_ever_moves(hosts):
     owner, other = hosts.roles()
     shell(owner, "touch /run/crash; systemctl kill --kill-whom=main --signal=KILL app")
     hosts.until_failed_over(other, "keeps restarting")
+
+
+def test_a_busy_or_failing_job_moves_nothing(hosts):
+    (owner, _), units = hosts.roles(), ("spool.path", "greet.socket", "broken.socket")
+    shell(owner, "mdcadm --failover data --unit=app" + "".join(f" --unit={x}" for x in units))
+    epoch = hosts.group().epoch
+    shell(owner, "touch /run/crash-job /srv/data/job-1")
+    shell(owner, "for port in 7001 7000 7000 7000 7000; do : </dev/tcp/127.0.0.1/$port || :; done")
+    for unit in units:
+        hosts.wait_for(owner, f"journalctl -u mdcluster-failover | grep '{unit} has started its'")
+    shell(owner, "rm /run/crash-job")
+    hosts.wait_for(owner, "test ! -e /srv/data/job-1")
+    hosts.wait_for(owner, f"systemctl is-active {units[2]} && grep hello </dev/tcp/127.0.0.1/7000")
+    assert (hosts.group().epoch, hosts.group().failures) == (epoch, ())
+    shell(owner, "mdcadm --failover data --unit=app")
 
 
 def test_a_start_that_does_not_end_moves(hosts):

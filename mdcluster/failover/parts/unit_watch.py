@@ -9,6 +9,16 @@ CRASHES_MAX: Final = 3
 STABLE_MS: Final = 60_000
 """A unit that has run for this long has its crashes forgotten."""
 RESTART_DELAY_MAX_MS: Final = 12_000
+_RATE_LIMIT_RESULTS: Final = (
+    "unit-start-limit-hit",  # of a path unit
+    "service-start-limit-hit",  # of a socket unit
+    "trigger-limit-hit",
+)
+
+
+def has_hit_rate_limit(unit: Properties) -> bool:
+    """Return whether systemd has ended a path or socket unit because it triggered too often."""
+    return unit["ActiveState"] == "failed" and unit["Result"] in _RATE_LIMIT_RESULTS
 
 
 class RestartWatch:

@@ -1,5 +1,6 @@
 """The part that runs and watches a failover's systemd units."""
 
+import logging
 from collections.abc import Sequence
 from typing import Final
 
@@ -11,10 +12,19 @@ from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.names import is_trigger
 from mdcluster.failover.model.records import Progress
 from mdcluster.failover.parts.part import PartError, ServicePart
-from mdcluster.failover.parts.unit_watch import IdleTimer, RestartWatch
+from mdcluster.failover.parts.unit_watch import (
+    STABLE_MS,
+    IdleTimer,
+    RestartWatch,
+    has_hit_rate_limit,
+)
 from mdcluster.host.blockdev import read_attribute
 
-_WATCHED: Final = ("ActiveState", "SubState", "Job", "NRestarts", "TimeoutStartUSec")
+log = logging.getLogger("mdcluster.daemon")
+
+_WATCHED: Final = ("ActiveState", "SubState", "Result", "Job", "NRestarts", "TimeoutStartUSec")
+_REARM_INTERVAL_MS: Final = 4000
+"""The least time between two restarts of a path or socket unit, whose job may fail at once."""
 _WORKING_CPU_SHARE: Final = 0.1
 """A starting unit that uses less than this share of a CPU counts as waiting, not as working."""
 
@@ -35,6 +45,7 @@ class Units(ServicePart):
         self._triggered = sorted(ours - shared)
         self._cgroups = Cgroups(host, [*self._units, *self._triggered])
         self._restarts: dict[str, RestartWatch] = {}
+        self._rearmed_ms: dict[str, int] = {}
         self._refusal = ""  # If systemd rejects a start, only systemctl's output has the cause.
         self._idle = IdleTimer()
 
@@ -54,6 +65,10 @@ class Units(ServicePart):
     async def is_up(self) -> bool:
         units = await systemd.show_shared(self._host, self._units, *_WATCHED)
         self.step, self.outage, now_ms = "", "", self._host.now_ms()
+        limited = [name for name, unit in units.items() if has_hit_rate_limit(unit)]
+        for name in limited:
+            await self._rearm(name, now_ms)
+        units = {name: unit for name, unit in units.items() if name not in limited}
         for name, unit in units.items():
             if systemd.has_ended(unit):
                 self._idle = IdleTimer()
@@ -71,6 +86,23 @@ class Units(ServicePart):
                 return False
         self._idle, self._refusal = IdleTimer(), ""
         return True
+
+    async def _rearm(self, name: str, now_ms: int) -> None:
+        """Restart a path or socket unit that a busy or failing job has ended.
+
+        A move would not help, because the files and the clients move too. The job's service is not
+        reset, so its start limit still applies, and systemd still shows its failure.
+        """
+        last_ms = self._rearmed_ms.get(name)
+        if last_ms is not None and now_ms - last_ms < _REARM_INTERVAL_MS:
+            return
+        if last_ms is None or now_ms - last_ms >= STABLE_MS:
+            log.warning(
+                "%s has started its service too often, and is restarted; see systemctl --failed",
+                name,
+            )
+        self._rearmed_ms[name] = now_ms
+        await self._commands.run("systemctl", "start", "--no-block", "--", name)
 
     def _require_progress(self, name: str, unit: systemd.Properties) -> None:
         """Raise `PartError` if the unit's start has been idle for `[failover] timeout_ms`.

@@ -150,6 +150,37 @@ async def test_a_slow_recovery_from_a_crash_is_an_outage_but_no_failure(rig):
     assert not progress(rig).detail
 
 
+@pytest.mark.parametrize(
+    ("unit", "result"),
+    [
+        ("job.path", "unit-start-limit-hit"),
+        ("job.path", "trigger-limit-hit"),
+        ("job.socket", "service-start-limit-hit"),
+        ("job.socket", "trigger-limit-hit"),
+    ],
+)
+async def test_a_trigger_that_hits_a_rate_limit_is_restarted_in_place(rig, unit, result, caplog):
+    rig.order(Action.RUN, spec=SPEC._replace(units=(unit, "db.service")))
+    await rig.reaches("up")
+    for span_ms, restarts in ((0, 1), (3000, 1), (1000, 2)):
+        rig.units[unit] |= {"ActiveState": "failed", "Result": result}
+        assert await after(rig, span_ms) == "up"
+        assert rig.steps == [f"start {unit}"] * restarts
+    assert caplog.text.count(f"{unit} has started its service too often") == 1
+    rig.units[unit] |= {"ActiveState": "failed", "Result": result}
+    rig.set_unit("db.service", "failed")
+    await rig.reaches("failed")
+    assert "db.service" in progress(rig).detail
+
+
+@pytest.mark.parametrize(("state", "result"), [("failed", "resources"), ("inactive", "success")])
+async def test_a_trigger_that_ends_for_another_reason_is_a_failure(rig, state, result):
+    rig.order(Action.RUN, spec=SPEC._replace(units=("job.socket",)))
+    await rig.reaches("up")
+    rig.units["job.socket"] |= {"ActiveState": state, "Result": result}
+    assert await rig.reaches("failed") == []
+
+
 async def test_a_long_wait_for_a_restart_is_a_failure(rig):
     await rig.up()
     rig.units["db.service"] |= {"ActiveState": "activating", "SubState": "auto-restart"}
