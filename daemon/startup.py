@@ -136,7 +136,14 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     driver.spare_steady_arrays(me)
     inherited = await inherit_arrays(driver, known)
     _refuse_unknown_arrays(settings, driver)
-    config = _node_config(live, me, store, opened_driver, inherited, lambda: disks.is_writing())  # noqa: PLW0108
+    config = _node_config(
+        live,
+        me,
+        store,
+        opened_driver,
+        inherited,
+        lambda: disks.arrays_being_written(),  # noqa: PLW0108
+    )
     node = Node(config, _stored_state(store, lease_before_ms), boottime_ms())
     _warn_of_useless_hold(config, node.stable_state.cluster)
     journal = TimedJournal(store, str(store.path))
@@ -338,7 +345,7 @@ def _node_config(
     store: Store,
     opened: OpenedDriver,
     inherited: tuple[ArrayId, ...],
-    has_metadata_write: Callable[[], bool],
+    arrays_with_metadata_write: Callable[[], list[ArrayId]],
 ) -> NodeConfig:
     settings, config, policy = live.settings, live.config, live.settings.policy
     re_adds = policy.auto_re_add or policy.re_add_after_site_loss
@@ -358,7 +365,7 @@ def _node_config(
         inherited=inherited,
         steady=[array for array in inherited if opened.driver.was_inherited_steady(array)],
         may_lose_bits=may_lose_bits,
-        has_metadata_write=has_metadata_write,
+        arrays_with_metadata_write=arrays_with_metadata_write,
         node_specs=live.node_specs(),
         clusterips_digest=config.cluster_file.voters_digest(),
         spectator=config.own_node.spectator,

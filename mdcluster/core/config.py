@@ -36,8 +36,8 @@ class NodeConfig:
     steady: Collection[ArrayId] = ()  # those of `inherited` whose writes were not suspended
     # Says whether an incarnation's writes can reach the disks before their write-intent bits.
     may_lose_bits: Callable[[Incarnation], bool] = lambda _: False
-    # Says whether this node has a metadata write in flight, even one past its deadline.
-    has_metadata_write: Callable[[], bool] = lambda: False
+    # Gives the arrays for which this node has a metadata write in flight, even past its deadline.
+    arrays_with_metadata_write: Callable[[], Collection[ArrayId]] = lambda: ()
 
     # Events update the fields from here to `member_sites` while the node runs.
     node_specs: tuple[NodeSpec, ...] = ()

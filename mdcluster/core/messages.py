@@ -68,6 +68,7 @@ class Transfer:
 
     term: U32
     target: NodeId
+    writing: bool = added(False, since=10)  # a write that has passed that gate may still land
 
 
 # --- liveness ----------------------------------------------------------------------------
@@ -99,6 +100,8 @@ class HeartbeatAck:
     storage_error: Text = ""  # why the state directory is unwritable; delays non-urgent messages
     # The sender has a metadata or resync write in flight that passed its write gate.
     writing: bool = added(False, since=6, optional=True)
+    # The arrays of those writes. With `writing`, an empty list stands for any array.
+    writing_to: tuple[ArrayId, ...] = added((), since=10, optional=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +131,7 @@ class SuspendedRangeReport:
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """A node's report to a new writer. The node sends it only once its own syncs have stopped.
+    """A node's report to a new writer. It covers only arrays whose sync has stopped on the node.
 
     Of the nodes that set `serial_suspend`, only one at a time may move a suspended range. Kernels
     before 6.7 drain writes with the array's `reconfig_mutex` held (`mddev_suspend` in
@@ -142,6 +145,7 @@ class NodeReport:
     suspended_ranges: tuple[SuspendedRangeReport, ...]
     serial_suspend: bool  # nodes must move suspended ranges one at a time
     uses_reservations: bool = added(False, optional=True)  # the sender has a key on the members
+    unfinished: tuple[ArrayId, ...] = added((), since=10)  # these are left to a later report
 
 
 # --- commits -----------------------------------------------------------------------------

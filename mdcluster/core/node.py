@@ -27,6 +27,7 @@ from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.read_pinning import ReadPinning
 from mdcluster.core.local.refresh_requests import RefreshRequests
 from mdcluster.core.local.replica import Replica
+from mdcluster.core.local.reporter import Reporter
 from mdcluster.core.local.responder import RoundResponder
 from mdcluster.core.local.restarts import RestartAnnouncer
 from mdcluster.core.local.services import LocalServices
@@ -35,6 +36,7 @@ from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Change, FailureKind, NoteBadSectors, StartArray, StopArray
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import required_level
 from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import (
@@ -61,24 +63,7 @@ from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.view import NodeView, view_of
 from mdcluster.core.why import no_writer_wait
 from mdcluster.core.writer.memory import WriterMemory
-from mdcluster.core.writer.term import WriterTerm
-
-GATED_EFFECTS = (
-    effects.StartSync,
-    effects.ZeroSlot,
-    effects.WriteNonces,
-    effects.EraseSuperblock,
-    effects.WriteSuperblocks,
-)
-GATED_EFFECT_RESULTS = (
-    events.SyncStopped,
-    events.SlotZeroed,
-    events.NoncesWritten,
-    events.Erased,
-    events.SuperblocksWritten,
-)
-"""The events that end `GATED_EFFECTS`, the writes that pass the write gate. While any such write is
-in flight, a node neither sends a `NodeReport` nor completes a transfer of the writer role."""
+from mdcluster.core.writer.term import TRANSFER_TIMER, WriterTerm
 
 WRITER_MESSAGES = (
     messages.Heartbeat,
@@ -103,13 +88,12 @@ class Node:
         self.me = config.me
         self._start_number = stored.start_number
         self._stored_leave_records = stored.leave_records
-        self.gated_in_flight = 0  # the number of `GATED_EFFECTS` effects in progress
         self._has_quiesced = False
-        self._report_requested_by: tuple[NodeId, int] | None = None
         self._apply_retry_ms: dict[str, int] = {}
         self._reported_after_step_down: set[Incarnation] = set()
         self.term: WriterTerm | None = None  # None unless this node is the writer
         self.writer_memory = WriterMemory(self.env)
+        self.gated_writes = self.writer_memory.gated_writes
         self.stable_state = StableState(
             self.env,
             stored.hard_state,
@@ -144,6 +128,9 @@ class Node:
             self._on_applied_here,
             self.suspensions.lift_if_sync_ended,
             lambda array: array in self.departures.left,
+        )
+        self._reporter = Reporter(
+            env, self.stable_state, self.gated_writes, self.replica, self.suspensions
         )
         self.proposer = Proposer(
             env,
@@ -256,7 +243,7 @@ class Node:
             messages.Transfer: self.election.on_transfer,
             messages.Heartbeat: self.on_heartbeat,
             messages.WitnessReport: self.witness_setup.on_report,
-            messages.ReportRequest: self.on_report_request,
+            messages.ReportRequest: self._reporter.on_request,
             messages.ProposeReply: lambda s, m: self.proposer.on_reply(m),
             messages.DryRunReply: self.on_dry_run_reply,
             messages.Replicate: self.on_replicate,
@@ -272,6 +259,7 @@ class Node:
             messages.HostFenced: self._services.on_fenced,
             election.TIMER: lambda _: self.election.on_timer(),
             "lease": lambda _: self.election.on_lease_timer(),
+            TRANSFER_TIMER: lambda _: self._end_transfer(),
             witness.TIMER: lambda _: self.witness.on_timer(),
             replica.TIMER: lambda k: self.replica.on_timer(ArrayId(k[1])),
             read_lease.TIMER: self.read_leases.on_timer,
@@ -325,9 +313,8 @@ class Node:
         """Handle one event and return its effects. The node's time never goes backwards."""
         self.env.now_ms = max(now_ms, self.env.now_ms)
         self.election.check_lease()
-        if isinstance(event, GATED_EFFECT_RESULTS):
-            assert self.gated_in_flight > 0, f"{event} ends no write"
-            self.gated_in_flight -= 1
+        if self.gated_writes.observe_event(event) and self.term:
+            self.term.await_last_writes()
         self._dispatch(type(event), event)
         return self._finish_step()
 
@@ -350,7 +337,7 @@ class Node:
             changed=self.replica.take_changed_keys(),
         )
         self._try_complete_transfer()
-        self._try_send_node_report()
+        self._reporter.send_if_finished()
         if (
             self.stable_state.cluster.restarts
             and self.watchdog_deadline.has_fed
@@ -365,8 +352,7 @@ class Node:
         out = self.env.take_effects()
         for effect in out:
             self.responder.split_pauses.observe_effect(effect)
-            if isinstance(effect, GATED_EFFECTS):
-                self.gated_in_flight += 1
+            self.gated_writes.observe_effect(effect)
         self.watchdog_deadline.update(self.io_lease.until_ms, writing=self.is_writing)
         out += self.env.take_effects()
         at_ms = self.env.timers.next_ms
@@ -395,6 +381,7 @@ class Node:
         self._reported_after_step_down.clear()
         if self.env.now_ms < self.io_lease.until_ms and not self.io_lease.all_suspended:
             self.io_lease.grace.begin(self.replica.running)
+        self.gated_writes.on_elected()
         self.term = self._new_term()
         self.term.begin(newest, on_members)
 
@@ -406,9 +393,19 @@ class Node:
 
     def _try_complete_transfer(self) -> None:
         if self.election.transfer_target is not None and not self.is_writing:
-            self.env.timers.cancel(("handover",))
-            self._begin_write_grace()
-            self.election.complete_transfer()
+            self._end_transfer()
+
+    def _end_transfer(self) -> None:
+        """Name the successor. One of an earlier feature level would take that for the end of all
+        writes, so it has to win an election instead if a write still hangs."""
+        if self.election.transfer_target is None:
+            return
+        self._begin_write_grace()
+        writing = self.is_writing
+        if writing and not self.stable_state.cluster.supports(Feature.UNFINISHED_WRITES):
+            self.election.step_down("the transfer of the writer role timed out")
+        else:
+            self.election.complete_transfer(writing=writing)
 
     def _begin_write_grace(self) -> None:
         """Keep the arrays writing after this writer has given up its role, and so its lease."""
@@ -526,41 +523,11 @@ class Node:
         if msg.granted_request:
             self.read_leases.on_io_lease_granted(msg.term)
         self.connections.suspects = frozenset(msg.suspects)
-        self.io_lease.on_heartbeat(sender, msg, self.replica.digest, writing=self.is_writing)
+        self.io_lease.on_heartbeat(sender, msg, self.replica.digest, self._arrays_being_written())
 
     def on_dry_run_reply(self, sender: Incarnation, msg: messages.DryRunReply) -> None:
         self.read_leases.on_dry_run_reply(msg)
         self.proposer.on_dry_run_reply(msg)
-
-    def on_report_request(self, sender: Incarnation, msg: messages.ReportRequest) -> None:
-        self._report_requested_by = (sender.node, msg.term)
-
-    def _try_send_node_report(self) -> None:
-        """Send the requested `NodeReport` once no write-gated I/O or range change is in progress,
-        and this daemon has caught up on the arrays that it inherited."""
-        if (
-            self._report_requested_by is None
-            or self.gated_in_flight
-            or self.suspensions.is_moving_range
-        ):
-            return
-        if self.replica.arrays_catching_up:
-            return
-        (writer, term), self._report_requested_by = self._report_requested_by, None
-        running = tuple(self.replica.running)
-        applied = tuple(sorted(self.replica.applied.items()))
-        ranges = self.suspensions.reports()
-        self.env.send(
-            writer,
-            messages.NodeReport(
-                term,
-                applied,
-                running,
-                ranges,
-                self.config.serial_suspend,
-                uses_reservations=self.config.uses_reservations,
-            ),
-        )
 
     # --- storing and applying entries ---------------------------------------------------
 
@@ -789,14 +756,17 @@ class Node:
         if self.election.is_writer:
             self._begin_write_grace()
             self.election.step_down(DAEMON_STOPPING)
-        return not self.gated_in_flight
+        return not self.gated_writes.arrays
 
     # --- status -------------------------------------------------------------------------
 
     @property
     def is_writing(self) -> bool:
         """Whether a write that has passed this node's write gate may still land."""
-        return bool(self.gated_in_flight) or self.config.has_metadata_write()
+        return bool(self._arrays_being_written())
+
+    def _arrays_being_written(self) -> set[ArrayId]:
+        return self.gated_writes.arrays.union(self.config.arrays_with_metadata_write())
 
     @property
     def role(self) -> str:

@@ -216,7 +216,7 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
         + (f", named by the writer of {m.transfer_term}" if m.transfer_term else "")
     ),
     msg.Vote: lambda m: f"term {m.term} granted" if m.granted else f"refused: {m.why}",
-    msg.Transfer: lambda m: f"term {m.term} to {m.target}",
+    msg.Transfer: lambda m: f"term {m.term} to {m.target}" + ", still writing" * m.writing,
     msg.Heartbeat: lambda m: f"round {m.round}",
     msg.HeartbeatAck: lambda m: f"round {m.round}",
     msg.ReportRequest: _no_details,
@@ -224,6 +224,7 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
         [
             "runs " + (" ".join(m.running) or "nothing"),
             *(f"{h.array} complete {position(h.complete_sectors)}" for h in m.suspended_ranges),
+            *(f"{array} unfinished" for array in m.unfinished),
         ]
     ),
     msg.Propose: lambda m: change(m.change),

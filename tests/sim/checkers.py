@@ -329,7 +329,7 @@ class Checkers:
                 self.fail(f"(2) {host.name} votes in term {vote.term}, not persisted")
         elif kind is NodeReport:
             behind = [a.uuid for a in host.md.arrays.values() if not a.caught_up]
-            if any(array in host.store.entries for array in behind):
+            if any(x in host.store.entries and x not in message.unfinished for x in behind):
                 self.fail(f"(4) {host.name} reports, but has not caught up with {behind}")
         elif kind is ApplyEntry:
             self._check_committed(host, message.entry)  # type: ignore[union-attr]
@@ -717,7 +717,7 @@ class Checkers:
         old = disk.superblock
         if old is None or old.key != entry.key or disk.torn or old.version <= entry.version:
             return
-        if host.is_write_gate_open():
+        if host.is_write_gate_open() and entry.version.term == host.store.hard_state.term:
             self.fail(
                 f"(2) {disk.path}: superblock goes back from {old.version} to {entry.version}"
             )

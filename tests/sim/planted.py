@@ -21,6 +21,7 @@ from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import SHUTDOWN_TIMER, Departures
 from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.replica import Replica
+from mdcluster.core.local.reporter import Reporter
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.messages import PeerProgress, Replicate, ReplicateAck
@@ -36,7 +37,6 @@ from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Refusal
-from mdcluster.core.node import Node
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.rules import arrays, bitmaps, snapshots
 from mdcluster.core.rules.cluster.votes import is_quorum
@@ -52,6 +52,7 @@ from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
 from mdcluster.core.writer.commit.outages import SuperblockOutages
 from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline, UnappliedCommit
 from mdcluster.core.writer.commit.round_planner import RoundPlanner
+from mdcluster.core.writer.former_writers import FormerWriters
 from mdcluster.core.writer.joins import Joins
 from mdcluster.core.writer.reconciler import Reconciler
 from mdcluster.core.writer.sync import bitmap_plan, job, runner
@@ -132,16 +133,17 @@ _next_window = SyncJob._next_window
 _set_bits = SyncJob._prepare_bitmap
 _step_problem = job._why_window_failed
 _reconcile_array = Reconciler._reconcile_array
-_try_report = Node._try_send_node_report
+_unfinished_arrays = Reporter._unfinished_arrays
+_on_former_writers_heartbeat = FormerWriters.on_heartbeat
 _confirm_fence = FailureDetector.confirm_fence
 
 
 def _without_closing_write_gate(call: Callable[..., None]) -> Callable[..., None]:
     """Wrap an `Election` method so that it no longer closes the write gate."""
 
-    def without(self: Election, *args: Any) -> None:
+    def without(self: Election, *args: Any, **keywords: Any) -> None:
         kept = self._env.take_effects()
-        call(self, *args)
+        call(self, *args, **keywords)
         kept += [e for e in self._env.take_effects() if not isinstance(e, CloseWriteGate)]
         self._env.emit(*kept)
 
@@ -283,10 +285,13 @@ def _old_voters_decide(self: Election, newest: dict[str, Entry]) -> bool:
     return is_quorum(self._stable_state.cluster, self._votes, self._env.names)
 
 
-def _report_at_once(self: Node) -> None:
-    gated, self.gated_in_flight = self.gated_in_flight, 0
-    _try_report(self)
-    self.gated_in_flight = gated
+def _forgets_gated_writes(self: Reporter) -> set[ArrayId]:
+    return _unfinished_arrays(self) - self._gated_writes.arrays
+
+
+def _misses_the_end_of_late_writes(self: FormerWriters, *args: Any) -> frozenset[ArrayId]:
+    _on_former_writers_heartbeat(self, *args)
+    return frozenset()
 
 
 def _never_pauses_for_join(self: Joins, array: ArrayId) -> bool:
@@ -711,7 +716,10 @@ PLANTED: dict[str, PlantedBug] = {
         "(3)",
     ),
     "report_before_copying_ended": PlantedBug(
-        ((Node, "_try_send_node_report", _report_at_once),),
+        (
+            (Reporter, "_unfinished_arrays", _forgets_gated_writes),
+            (FormerWriters, "on_heartbeat", _misses_the_end_of_late_writes),
+        ),
         scenes.config_factory(scenes.late_superblock, disks=3),
         "superblock",
     ),

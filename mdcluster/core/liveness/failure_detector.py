@@ -23,10 +23,12 @@ A node must not resume writing while a fence can still hit it:
 No provider may act on a host before it has been silent for `fence_delay_ms`. Providers are told
 if only the daemon has exited, because it may restart while its host keeps running.
 
-A node counts as having answered in a term once it has sent a `NodeReport`. It reports only after
-its own copying has ended and it has caught up on inherited arrays, and again after a restart.
+A node counts as having answered in a term once it has sent a `NodeReport`, and must report again
+after a restart. For an array, it counts only once a report covers that array (`local/reporter.py`).
 """
 
+from collections.abc import Callable
+from dataclasses import replace
 from typing import Protocol
 
 from mdcluster.core import watchdog_wait
@@ -45,7 +47,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.hazards import Hazards
-from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState, may_vote
@@ -79,7 +81,7 @@ class PeerState:
 
 class DetectorHooks(Protocol):
     def check_behind(self, node: NodeId) -> None: ...
-    def on_first_report(self, incarnation: Incarnation) -> None: ...
+    def on_report(self, incarnation: Incarnation, is_new: Callable[[str], bool]) -> None: ...
     def on_restarted(self, incarnation: Incarnation) -> None: ...
     def on_incarnation_fenced(self, incarnation: Incarnation) -> None: ...
     def on_fence_confirmed(self, incarnation: Incarnation) -> None: ...
@@ -221,7 +223,7 @@ class FailureDetector:
         if sender not in self._marked_for_fencing:
             self.fencing.pop(sender, None)
         self._election.on_heartbeat_acked(sender.node, msg.round)
-        if sender not in self.reports:
+        if sender not in self.reports or self.reports[sender].unfinished:
             self._request_report(sender, peer)
         self._hooks.check_behind(sender.node)
 
@@ -232,11 +234,18 @@ class FailureDetector:
             self._env.send(incarnation.node, ReportRequest(self._stable_state.term))
 
     def on_report(self, sender: Incarnation, msg: NodeReport) -> None:
-        if sender in self.reports:
-            return
-        self.reports[sender] = msg
-        self._env.notify("node_reported", node=sender.node)
-        self._hooks.on_first_report(sender)
+        """Record the report. For each array, only the first one that covers it counts."""
+        known = self.reports.get(sender)
+        if known is None:
+            self.reports[sender] = msg
+            self._env.notify("node_reported", node=sender.node)
+            self._hooks.on_report(sender, lambda array: array not in msg.unfinished)
+        elif new := set(known.unfinished) - set(msg.unfinished):
+            ranges = [x for x in known.suspended_ranges if x.array not in new]
+            ranges += [x for x in msg.suspended_ranges if x.array in new]
+            left = tuple(array for array in known.unfinished if array not in new)
+            self.reports[sender] = replace(known, suspended_ranges=tuple(ranges), unfinished=left)
+            self._hooks.on_report(sender, new.__contains__)
 
     def note_prepared(self, node: NodeId) -> None:
         if peer := self.peers.get(node):
@@ -248,6 +257,10 @@ class FailureDetector:
 
     def has_reported(self, incarnation: Incarnation) -> bool:
         return incarnation in self.reports or incarnation == self._env.me
+
+    def has_reported_on(self, incarnation: Incarnation, array: ArrayId) -> bool:
+        report = self.reports.get(incarnation)
+        return incarnation == self._env.me if report is None else array not in report.unfinished
 
     def alive(self, node: NodeId) -> bool:
         """Return whether `node` has acknowledged a heartbeat in this term and is not suspect."""
@@ -294,7 +307,10 @@ class FailureDetector:
         return report is None or report.serial_suspend
 
     def all_reported(self, state: ArrayState) -> bool:
-        return all(map(self.has_reported, state.running))
+        return all(self.has_reported_on(x, state.uuid) for x in state.running)
+
+    def any_reported(self, state: ArrayState) -> bool:
+        return any(self.has_reported_on(x, state.uuid) for x in state.running)
 
     # --- failure detection and fencing -----------------------------------------------------
 

@@ -33,7 +33,7 @@ class IoLease:
         self.reboot_reason = ""  # why this node needs a reboot; if set, it requests no more leases
 
     def on_heartbeat(
-        self, sender: Incarnation, msg: Heartbeat, digest: int, *, writing: bool
+        self, sender: Incarnation, msg: Heartbeat, digest: int, writing_to: set[ArrayId]
     ) -> None:
         if self.reboot_reason:
             return  # a node that needs a reboot stays silent, so that the writer fences it
@@ -51,7 +51,8 @@ class IoLease:
             digest,
             self._env.config.clusterips_digest,
             self.storage_error,
-            writing,
+            bool(writing_to),
+            tuple(sorted(writing_to)),
         )
         self._env.send(sender.node, ack, urgent=True)
         self.check()

@@ -182,9 +182,10 @@ class Suspensions:
             self._requests[report.array] = replace(present, complete_sectors=complete)
 
     @property
-    def is_moving_range(self) -> bool:
-        """Whether md is changing a suspended range here, and no other node may do so meanwhile."""
-        return self._one_node_at_a_time and any(self._range_changes_in_flight.values())
+    def arrays_moving_range(self) -> list[ArrayId]:
+        """The arrays whose range md is changing here, while no other node may do so."""
+        changes = self._range_changes_in_flight.items() if self._one_node_at_a_time else ()
+        return [array for array, count in changes if count]
 
     def is_moving_for_earlier_writer(self, array: ArrayId, term: int) -> bool:
         """Return whether md is still changing the array's range for a writer before `term`."""

@@ -85,6 +85,7 @@ class Election:
         self._followed: tuple[int, int] | None = None  # that writer's term, and when first heard
         # The writer that named this node its successor, and the term in which this node campaigns.
         self.transferred_from: tuple[Incarnation, int] | None = None
+        self.predecessor_is_writing = False  # that writer still had a write in flight
         self._attempts = 0  # campaigns since a writer was last heard
         self.ineligible_reason = ""  # why this node must not campaign, vote or win; '' if it may
         self.withhold_vote_until_ms = 0
@@ -558,12 +559,13 @@ class Election:
         self.transfer_target = target
         self._env.emit(CloseWriteGate())
 
-    def complete_transfer(self) -> None:
-        """Tell the successor to campaign, and step down. All write-gated I/O must have ended."""
+    def complete_transfer(self, *, writing: bool) -> None:
+        """Tell the successor to campaign, and step down. `writing` means that write-gated I/O is
+        still in flight. The successor then guards against it as it does after any election."""
         target = self.transfer_target
         if target is None:
             raise AssertionError("no transfer was started")
-        self._env.send(target, Transfer(self._stable_state.term, target))
+        self._env.send(target, Transfer(self._stable_state.term, target, writing))
         self.step_down(f"handed over to {self._env.name_of(target)}")
         self.writer_heard_ms = None  # the write gate is closed, so this node may vote at once
 
@@ -579,4 +581,5 @@ class Election:
         )
         if honoured:
             self.transferred_from = sender, msg.term + 1
+            self.predecessor_is_writing = msg.writing
             self._campaign(transfer=msg.term)

@@ -24,7 +24,7 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import CompleteFence, DeferFence
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.model.ids import ZERO_VERSION, DeviceId, Incarnation
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, Incarnation
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.cluster.fence_waits import deferral_wait_ms
@@ -193,7 +193,7 @@ class DeferredFences:
     def _has_applied_latest(self, pipeline: Pipeline, incarnation: Incarnation) -> bool:
         assert pipeline.committed is not None
         applied = pipeline.applied_by.get(incarnation, ZERO_VERSION) >= pipeline.committed.version
-        return applied and self._detector.has_reported(incarnation)
+        return applied and self._detector.has_reported_on(incarnation, ArrayId(pipeline.key))
 
     def _request_fence(self, incarnation: Incarnation) -> None:
         env = self._env

@@ -5,9 +5,10 @@ The next superblock write undoes such a write, unless the disk has since been re
 reused. These rules keep late writes away from such disks:
 
 * A writer is listed in the cluster entry before its write gate opens, so all successors know of it.
-* It stays listed until it can have no write in flight: it has reported so, has transferred the
-  role, has been restarted or fenced, or is no longer a voter.
-* Until then, `--release`, an erasure and the first write to a disk that it has claimed all wait.
+* It stays listed until it can have no write in flight: it has said so in a heartbeat reply or
+  with the transfer of the role, has been restarted or fenced, or is no longer a voter.
+* Until then, an erasure waits. So do `--release` and the first write to a disk that it has claimed,
+  unless it has reported that its writes concern only other arrays.
 * A claim of a new disk waits only for a silent former writer. A former writer that answers joins
   the claim round instead, and cannot complete the round while its write to that disk hangs.
 * A silent former writer is fenced only when a change waits for it.
@@ -16,9 +17,10 @@ reused. These rules keep late writes away from such disks:
 from mdcluster.core.effects import NEVER
 from mdcluster.core.env import Env
 from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.messages import HeartbeatAck
 from mdcluster.core.model import changes
 from mdcluster.core.model.cures import NODE, Hint, mdcadm
-from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 
 
@@ -28,15 +30,24 @@ class FormerWriters:
         self._stable_state = stable_state
         self._detector = detector
         self._done_writing: set[Incarnation] = set()
-        self._reported_writing: set[Incarnation] = set()  # these reported a write in flight
+        # The arrays of each one's writes in flight. An empty set stands for any array.
+        self._reported_writing: dict[Incarnation, frozenset[ArrayId]] = {}
 
-    def on_heartbeat(self, incarnation: Incarnation, *, writing: bool) -> None:
-        """Record a heartbeat reply, which proves that the sender has closed its write gate."""
-        if incarnation in self._stable_state.cluster.writers:
-            (self._reported_writing if writing else self._done_writing).add(incarnation)
+    def on_heartbeat(self, incarnation: Incarnation, msg: HeartbeatAck) -> frozenset[ArrayId]:
+        """Record a heartbeat reply, which proves that the sender has closed its write gate.
+        Return the arrays on which its late writes have just ended."""
+        if incarnation not in self._stable_state.cluster.writers:
+            return frozenset()
+        before = self._reported_writing.pop(incarnation, frozenset())
+        if msg.writing:
+            self._reported_writing[incarnation] = frozenset(msg.writing_to)
+        else:
+            self._done_writing.add(incarnation)
+        return before.difference(msg.writing_to)
 
     def on_confirmed_dead(self, incarnation: Incarnation) -> None:
-        self.on_heartbeat(incarnation, writing=False)
+        if incarnation in self._stable_state.cluster.writers:
+            self._done_writing.add(incarnation)
 
     def next_step(self) -> changes.ForgetWriter | None:
         return next(
@@ -51,13 +62,19 @@ class FormerWriters:
             if not self._is_done_writing(incarnation)
         ]
 
+    def possibly_writing_to(self, array: ArrayId) -> list[Incarnation]:
+        reported = self._reported_writing
+        return [x for x in self.possibly_writing if not reported.get(x) or array in reported[x]]
+
     @property
     def answering(self) -> set[Incarnation]:
-        incarnations = self._reported_writing.intersection(self.possibly_writing)
+        incarnations = self._reported_writing.keys() & self.possibly_writing
         return {x for x in incarnations if not self._detector.is_silent(x)}
 
     def wait_reason(self, change: changes.Change) -> str | None:
-        if isinstance(change, changes.ReleaseArray | changes.EraseDevice):
+        if isinstance(change, changes.ReleaseArray):
+            return self.fence_silent_writers(self.possibly_writing_to(change.array))
+        if isinstance(change, changes.EraseDevice):
             return self.fence_silent_writers(self.possibly_writing)
         if isinstance(change, changes.CreateArray | changes.AdoptArray | changes.AddMember):
             return self.fence_silent_writers(

@@ -52,7 +52,7 @@ class Joins:
             unable.pop(incarnation, None)
 
     def reconcile(self, state: ArrayState, able: set[Incarnation]) -> None:
-        if state.running and not any(map(self._detector.has_reported, state.running)):
+        if state.running and not self._detector.any_reported(state):
             return  # all nodes that run the array are silent, so its state is unknown
         listed = {x.node for x in state.running}  # includes nodes that have since restarted
         absent = (x for x in able if state.is_started_on(x.node) and x.node not in listed)
@@ -76,7 +76,8 @@ class Joins:
 
     def _may_join(self, state: ArrayState, incarnation: Incarnation) -> bool:
         due_ms = self._next_join_ms.get((state.uuid, incarnation), (0, 0))[0]
-        return self._detector.has_reported(incarnation) and self._env.now_ms >= due_ms
+        has_reported = self._detector.has_reported_on(incarnation, state.uuid)
+        return has_reported and self._env.now_ms >= due_ms
 
     def _try_pause_sync(self, array: ArrayId) -> bool:
         """Pause any sync so that a node can join and write. Return whether copying has stopped."""

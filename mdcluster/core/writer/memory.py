@@ -1,6 +1,7 @@
 """The writer's state that outlives a term, because the same node may be elected again."""
 
 from mdcluster.core.env import Env
+from mdcluster.core.local.gated_writes import GatedWrites
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.writer.auto_re_add import ReAdder
@@ -10,6 +11,7 @@ from mdcluster.core.writer.sync.unowned_schedule import InactiveArraySyncs
 
 class WriterMemory:
     def __init__(self, env: Env) -> None:
+        self.gated_writes = GatedWrites()
         self.re_adder = ReAdder(env)
         self.repairs = RepairScheduler(env)
         self.unowned_syncs = InactiveArraySyncs(env)

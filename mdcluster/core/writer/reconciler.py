@@ -1,8 +1,8 @@
 """The writer's automatic proposals for arrays.
 
 * `EndIncarnation` is proposed only for a fenced incarnation, which can no longer write.
-* A sync starts or resumes only after every incarnation that runs the array has answered in this
-  term or been fenced, because a former writer's kernel may still be copying.
+* A sync starts or resumes only after every incarnation that runs the array has reported on
+  it in this term or been fenced, because a former writer's kernel may still be copying.
 * A resize is completed once every node has the new size, and before any sync starts.
 """
 
@@ -15,7 +15,14 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.failover import Mode
-from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX, CLUSTER_KEY, DeviceId, Incarnation
+from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.model.ids import (
+    ARRAYS_PER_MESSAGE_MAX,
+    CLUSTER_KEY,
+    ArrayId,
+    DeviceId,
+    Incarnation,
+)
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.copies import returns
 from mdcluster.core.rules.copies.records import Copies
@@ -153,8 +160,20 @@ class Reconciler:
             and (state.repair_sectors, state.suspect_ranges) == (None, ())
             and not scrubs.is_due(state)
             and set(state.running) == {x for x in able if state.is_started_on(x.node)}
-            and self._detector.all_reported(state)
+            and self._may_sync(state)
         )
+
+    def has_finished_earlier_io(self, incarnation: Incarnation, array: ArrayId) -> bool:
+        """Return whether the node's writes of earlier terms have ended. The writer sends itself no
+        report, but may have had the role before."""
+        if incarnation == self._env.me:
+            return array not in self._memory.gated_writes.of_earlier_terms
+        return self._detector.has_reported_on(incarnation, array)
+
+    def _may_sync(self, state: ArrayState) -> bool:
+        me, array = self._env.me, state.uuid
+        is_done_here = me not in state.running or self.has_finished_earlier_io(me, array)
+        return is_done_here and self._detector.all_reported(state)
 
     def _reconcile_array(
         self, pipeline: Pipeline, state: ArrayState, able: set[Incarnation]
@@ -172,7 +191,7 @@ class Reconciler:
             return
         if state.active:
             self._joins.reconcile(state, able)
-        if not self._detector.all_reported(state) or self._syncs.awaits_own_range(state.uuid):
+        if not self._may_sync(state) or self._syncs.awaits_own_range(state.uuid):
             return
         if pipeline.stage is not CommitStage.IDLE or pipeline.unapplied or pipeline.queue:
             return
@@ -285,10 +304,10 @@ class Reconciler:
         if now_ms < max(self._next_transfer_ms, self._next_writer_search_ms) or not state.running:
             return
         self._next_writer_search_ms = now_ms + 1  # one search per step covers all arrays
-        states = [s for _, s in self._commits.committed_arrays() if self._detector.all_reported(s)]
+        states = [s for _, s in self._commits.committed_arrays() if self._may_sync(s)]
         stuck = self._stuck_syncs.find(states, self._syncs.jobs)
-        # While md hangs here, a transfer would only keep the write gate closed until it times out.
-        stuck = {array for array in stuck if not self._replica.is_applying(array)}
+        if not self._stable_state.cluster.supports(Feature.UNFINISHED_WRITES):
+            stuck = {array for array in stuck if not self._hangs_here(array)}
         able = writers_for_urgent_sync(
             states,
             self._env.me.node,
@@ -312,6 +331,11 @@ class Reconciler:
         else:
             self._next_transfer_ms = self._env.now_ms + WRITER_TRANSFER_WAIT_MS
             self._commits.propose_internal(changes.TransferWriter(target))
+
+    def _hangs_here(self, array: ArrayId) -> bool:
+        """Return whether a transfer that awaits the array's last write would only time out."""
+        job = self._syncs.jobs.get(array)
+        return self._replica.is_applying(array) or (job is not None and job.is_stalled)
 
     def _has_work_to_finish(self) -> bool:
         """Return whether a transfer would cut short a re-add, or the last step of a sync. The next

@@ -23,6 +23,7 @@ from mdcluster.core.model.cluster import (
     ClusterState,
     Entry,
 )
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ArrayId,
@@ -70,6 +71,9 @@ SUPERBLOCK_REFRESH_MS = 60_000
 makes older clones of a member recognisable as outdated."""
 _REFRESHED_ARRAYS_MAX = 15
 """With more arrays, the writer refreshes only one per period. Nodes ask for those they write to."""
+TRANSFER_TIMER = "handover"
+TRANSFER_DRAIN_MS = 1000
+"""How long a transfer waits for a write that does not end. Meanwhile, no array can commit."""
 
 
 class WitnessReconciler(Protocol):
@@ -185,7 +189,6 @@ class WriterTerm:
             "resync": syncs.on_timer,
             FAILOVER_TIMER: lambda _: self._reconcile_failovers(),
             "patrol": self.on_refresh_timer,
-            "handover": self.on_transfer_timer,
         }
 
     # --- the term --------------------------------------------------------------------------
@@ -201,7 +204,8 @@ class WriterTerm:
         cluster = newest[CLUSTER_KEY].state
         assert isinstance(cluster, ClusterState)
         predecessor, term = self._election.transferred_from or (None, 0)
-        finished = predecessor if term == self._stable_state.term else None
+        is_done = term == self._stable_state.term and not self._election.predecessor_is_writing
+        finished = predecessor if is_done else None
         cluster = with_writer(cluster, self._env.me, finished)
         newest = without_released(newest, cluster)
         newest[CLUSTER_KEY] = replace(newest[CLUSTER_KEY], state=cluster)
@@ -223,6 +227,7 @@ class WriterTerm:
         self.rounds.close()
         self.detector.close()
         self._env.timers.cancel(("patrol",))
+        self._env.timers.cancel((TRANSFER_TIMER,))
         self._env.timers.cancel((FAILOVER_TIMER,))
 
     def on_ready(self) -> None:
@@ -274,7 +279,8 @@ class WriterTerm:
 
     def on_heartbeat_ack(self, sender: Incarnation, msg: messages.HeartbeatAck) -> None:
         was_open = self._election.has_lease
-        self.former_writers.on_heartbeat(sender, writing=msg.writing)
+        if ended := self.former_writers.on_heartbeat(sender, msg):
+            self.commits.rewrite_superblocks(ended.__contains__)
         self.detector.on_heartbeat_ack(sender, msg)
         if not was_open and self._election.has_lease:
             self.commits.on_gate_opened()
@@ -296,14 +302,15 @@ class WriterTerm:
         commits.on_digest(node, peer.commits_digest)
         peer.caught_up = peer.caught_up or commits.has_caught_up(peer.commits_digest)
 
-    def on_first_report(self, incarnation: Incarnation) -> None:
-        """Handle a node's first report. Its old writes have now ended, so rewrite superblocks."""
+    def on_report(self, incarnation: Incarnation, is_new: Callable[[str], bool]) -> None:
+        """Handle the arrays that a node's report covers for the first time. The node's old writes
+        to them have ended, so rewrite their superblocks."""
         self.reconciler.recheck()
-        self.syncs.on_report(incarnation)
+        self.syncs.on_report(incarnation, is_new)
         self.joins.on_report(incarnation)
         ranges = self.detector.reports[incarnation].suspended_ranges
         self.commits.put_first(x.array for x in ranges if x.lo_sectors < x.hi_sectors)
-        self.commits.rewrite_all_superblocks()
+        self.commits.rewrite_superblocks(is_new)
         self.reconcile()
 
     def on_restarted(self, incarnation: Incarnation) -> None:
@@ -525,16 +532,18 @@ class WriterTerm:
         self.commits.propose_internal(changes.TransferWriter(node))
 
     def _begin_transfer(self, change: changes.TransferWriter) -> bool:
-        """Close the write gate and stop all syncs. `Transfer` is sent after the last write ends."""
+        """Close the write gate and stop all syncs. `Node` ends the transfer."""
         if change.target == self._env.me.node:
             return False
         self._election.begin_transfer(change.target)
         self.syncs.stop_all()
         self.reconciler.recheck()
-        self._env.set_timer_in(("handover",), self._env.timing.apply_deadline_ms)
+        self.await_last_writes()
         return True
 
-    def on_transfer_timer(self, _: TimerKey) -> None:
-        """Step down, because a metadata or sync write has delayed the transfer for too long."""
+    def await_last_writes(self) -> None:
+        """Let a transfer wait for the writes in flight for as long as they keep ending."""
         if self._election.transfer_target is not None:
-            self._election.step_down("the transfer of the writer role timed out")
+            may_leave = self._stable_state.cluster.supports(Feature.UNFINISHED_WRITES)
+            wait_ms = TRANSFER_DRAIN_MS if may_leave else self._env.timing.apply_deadline_ms
+            self._env.set_timer_in((TRANSFER_TIMER,), wait_ms)

@@ -115,6 +115,11 @@ class WriterWaits:
         for incarnation in state.running:
             if not self._detector.has_reported(incarnation):
                 yield self._silent_node_wait(state.uuid, incarnation)
+            elif not self._reconciler.has_finished_earlier_io(incarnation, state.uuid):
+                name = self._env.name_of(incarnation.node)
+                text = f"{name} has not finished its earlier I/O on this array; a member may hang"
+                ends = f"the member answers or fails its requests; see the kernel log on {name}"
+                yield Wait(state.uuid, WaitCause.ANSWER, text, (name,), ends)
         members, there = self._joins.missing_members.get(state.uuid), self._detector.candidates()
         there = {x for x in there if state.is_started_on(x.node) or not state.active}
         old_copies = members.old_copies if members else {}

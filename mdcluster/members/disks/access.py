@@ -63,7 +63,7 @@ class DiskAccess:
     now_s: Callable[[], int]
     md_raises_block_size: bool = False  # of a running array
     area_caches: dict[DeviceId, area.AreaCache] = field(default_factory=dict)
-    writes_in_flight: set[object] = field(default_factory=set)  # metadata writes in worker threads
+    writes_in_flight: dict[object, ArrayId] = field(default_factory=dict)  # in worker threads
 
     def arrays(self) -> tuple[ArrayState, ...]:
         return array_states(self.entries().values())
@@ -196,21 +196,23 @@ class DiskAccess:
             raise errors.OverwrittenError(found.text)
         return write()
 
-    async def run_metadata_write(self, path: str, write: Callable[[], T]) -> T:
-        """Run a metadata write in a thread. `is_writing` counts it even after it has timed out."""
+    async def run_metadata_write(self, array: ArrayId, path: str, write: Callable[[], T]) -> T:
+        """Run a metadata write in a thread. It counts as in flight even after it has timed out."""
 
         def counted() -> T:
-            self.writes_in_flight.add(write)
+            self.writes_in_flight[write] = array
             try:
                 return write()
             finally:
-                self.writes_in_flight.discard(write)
+                del self.writes_in_flight[write]
 
         return await self.workers.run(path, self.timing.write_deadline_ms, counted)
 
-    async def try_metadata_write(self, path: str, call: Callable[[], None]) -> Refusal | None:
+    async def try_metadata_write(
+        self, array: ArrayId, path: str, call: Callable[[], None]
+    ) -> Refusal | None:
         try:
-            await self.run_metadata_write(path, call)
+            await self.run_metadata_write(array, path, call)
         except MdclusterError as error:
             return error.refusal
         return None

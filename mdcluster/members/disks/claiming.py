@@ -229,7 +229,7 @@ class Claims:
             exclusive=not attached,
         )
         try:
-            disk = await self._disks.run_metadata_write(member.path, call)
+            disk = await self._disks.run_metadata_write(array, member.path, call)
         except MdclusterError as error:
             return round_refusal(str(error))
         self._disks.area_caches.pop(member.device, None)
@@ -243,7 +243,9 @@ class Claims:
     async def _undo_claims(self, claimed: Sequence[ClaimedDisk]) -> Refusal | None:
         calls = (
             self._disks.try_metadata_write(
-                one.path, partial(undo_claim, one, self._disks.gate.check)
+                ArrayId(str(one.nonce.array)),
+                one.path,
+                partial(undo_claim, one, self._disks.gate.check),
             )
             for one in claimed
         )

@@ -52,7 +52,7 @@ class Eraser:
         if not force and (why := await disks.forks.why_not_use(seen, Code.PREPARE_FAILED)):
             return why
         call = partial(overwriting.erase_metadata, permit, seen, disks.gate.check)
-        why = await disks.try_metadata_write(seen.path, call)
+        why = await disks.try_metadata_write(array, seen.path, call)
         if not isinstance(seen.twin, Clone):
             disks.area_caches.pop(device, None)
             disks.registry.forget(device)

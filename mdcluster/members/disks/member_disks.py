@@ -121,8 +121,8 @@ class MemberDisks:
     def former_paths(self) -> dict[DeviceId, str]:
         return self.registry.former_paths
 
-    def is_writing(self) -> bool:
-        return bool(self.access.writes_in_flight)
+    def arrays_being_written(self) -> list[ArrayId]:
+        return list(self.access.writes_in_flight.values())
 
     def expected_metadata(self, array: ArrayId) -> dict[DeviceId, ExpectedMetadata]:
         """Return the metadata expected on each member in use, or on all if the array is stopped."""

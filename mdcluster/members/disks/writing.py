@@ -87,7 +87,7 @@ class MemberWriter:
             if commit_write.state.released:
                 call = partial(area.release_member, path, member, commit_write, check)
                 await self._disks.run_metadata_write(
-                    path, partial(self._disks.write_if_owned, path, call)
+                    commit_write.state.uuid, path, partial(self._disks.write_if_owned, path, call)
                 )
             else:
                 expected = expected_metadata(
@@ -98,7 +98,7 @@ class MemberWriter:
                 )
                 checked = partial(self._disks.write_if_intact, path, expected, write)
                 self._disks.area_caches[device] = await self._disks.run_metadata_write(
-                    path, checked
+                    commit_write.state.uuid, path, checked
                 )
         except (WriteGateClosedError, errors.NewerCommitError):
             raise
@@ -171,7 +171,7 @@ class MemberWriter:
             return error.refusal
         call = partial(zero_slot, path, state, member, index, check)
         checked = partial(self._disks.write_if_owned, path, call)
-        return await self._disks.try_metadata_write(path, checked)
+        return await self._disks.try_metadata_write(state.uuid, path, checked)
 
     async def probe(self, state: ArrayState, device: DeviceId) -> Refusal | None:
         """Test that this node can write and read the member. Return the error, or None."""

@@ -51,7 +51,9 @@ BUGS = {
     "any answer clears a former writer": (
         FormerWriters,
         "on_heartbeat",
-        lambda self, incarnation, writing: _ON_HEARTBEAT(self, incarnation, writing=False),
+        lambda self, incarnation, ack: _ON_HEARTBEAT(
+            self, incarnation, replace(ack, writing=False)
+        ),
         "former-writer-stalls",
     ),
     "a restarted former writer is done at once": (

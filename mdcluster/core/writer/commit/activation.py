@@ -4,7 +4,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Change
-from mdcluster.core.model.ids import Incarnation
+from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.rules.exclusive import is_activation
 
 
@@ -14,7 +14,7 @@ def activation_wait(
     if not (is_activation(change, state) and isinstance(state, ArrayState) and change.node):
         return None
     for incarnation in state.running:
-        if not _is_responsive(env, detector, incarnation):
+        if not _is_responsive(env, detector, incarnation, state.uuid):
             name = env.name_of(incarnation.node)
             return f"{state.name} is active on {name}; waiting until that node answers or is fenced"
     joiner = detector.incarnations.get(change.node)
@@ -22,17 +22,19 @@ def activation_wait(
         state.running
         and change.node in detector.up
         and joiner
-        and not detector.has_reported(joiner)
+        and not detector.has_reported_on(joiner, state.uuid)
     ):
         return f"waiting for an answer from {env.name_of(change.node)}"
     return None
 
 
-def _is_responsive(env: Env, detector: FailureDetector, incarnation: Incarnation) -> bool:
+def _is_responsive(
+    env: Env, detector: FailureDetector, incarnation: Incarnation, array: ArrayId
+) -> bool:
     """Return whether the node answered within two heartbeats. If not, a failover waits for it."""
     if incarnation == env.me:
         return True
-    answers = detector.has_reported(incarnation) and detector.alive(incarnation.node)
+    answers = detector.has_reported_on(incarnation, array) and detector.alive(incarnation.node)
     if not answers or detector.is_silent(incarnation):
         return False
     silent_ms = env.now_ms - detector.peers[incarnation.node].last_ack_ms

@@ -23,7 +23,7 @@ A failed superblock write fails the member, not the commit (but see `former_writ
 no `UnblockWrites`, and `--release` returns only when the cluster entry has the array's tombstone.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from mdcluster.core.env import Env
 from mdcluster.core.events import SuperblocksWritten
@@ -208,8 +208,8 @@ class Commits:
     def note_leave_record(self, pipeline: Pipeline, record: LeaveRecord) -> None:
         self._unblocking.note_leave_record(pipeline, record)
 
-    def rewrite_all_superblocks(self) -> None:
-        self._refreshes.rewrite_all_superblocks()
+    def rewrite_superblocks(self, is_wanted: Callable[[str], bool]) -> None:
+        self._refreshes.rewrite_superblocks(is_wanted)
 
     def refresh_superblocks(self) -> None:
         self._refreshes.refresh_superblocks()

@@ -423,7 +423,7 @@ class ProposalEvaluator:
             return f"waiting for a heartbeat from {self._env.name_of(node)}"
         if not (isinstance(change, StartArray) and state is not None and state.running):
             return None
-        if any(self._detector.has_reported(incarnation) for incarnation in state.running):
+        if self._detector.any_reported(state):
             return None
         names = sorted({self._env.name_of(incarnation.node) for incarnation in state.running})
         return (

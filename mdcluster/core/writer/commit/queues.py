@@ -35,6 +35,16 @@ from mdcluster.core.writer.commit.shared import Part, Shared, is_still_queued, p
 from mdcluster.core.writer.commit.superblock_writes import SuperblockWrites
 
 KEPT_PROPOSAL_IDS_MAX = 8  # per forgotten array, to recognise retries
+ROLE_IS_MOVING_TEXT = "the writer role is moving to another node"
+_CLAIMS_OR_ERASES = (
+    changes.CreateArray,
+    changes.AdoptArray,
+    changes.AddMember,
+    changes.ReAddMember,
+    changes.RestoreSuperblocks,
+    changes.EraseDevice,
+)
+"""The changes whose round writes to a disk, and so needs an open write gate."""
 
 
 class Queues(Part):
@@ -81,6 +91,11 @@ class Queues(Part):
                 self._commit_proposal(pipeline, ())
 
     def _wait_reason(self, pipeline: Pipeline, change: changes.Change) -> str | None:
+        if isinstance(change, _CLAIMS_OR_ERASES):
+            if not self.election.may_open_gate:
+                return ROLE_IS_MOVING_TEXT
+            if not self.election.has_lease:
+                return "the new writer is waiting for its lease"
         why = self._evaluator.why_await_apply(pipeline, change)
         return why or self.hooks.former_writers.wait_reason(change)
 
@@ -104,6 +119,10 @@ class Queues(Part):
         return made
 
     def round_failed(self, pipeline: Pipeline, answer: Answer) -> None:
+        """End the proposal whose round has failed. A closed write gate may be the only cause, so
+        the proposer is then told to ask again."""
+        if isinstance(answer, Refusal) and self.election.transfer_target is not None:
+            answer = Waiting(ROLE_IS_MOVING_TEXT)
         pipeline.stage = CommitStage.IDLE
         self._finish_without_commit(pipeline, answer)
         self.advance(pipeline)

@@ -1,6 +1,7 @@
 """Writing superblocks again although nothing has changed."""
 
 from bisect import bisect_right
+from collections.abc import Callable
 
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState
@@ -27,9 +28,10 @@ class Refreshes(Part):
             pipeline.rewrite_superblocks = True
             self._queues.advance(pipeline)
 
-    def rewrite_all_superblocks(self) -> None:
+    def rewrite_superblocks(self, is_wanted: Callable[[str], bool]) -> None:
         for pipeline in list(self.pipelines.values()):
-            self._rewrite_superblocks(pipeline)
+            if is_wanted(pipeline.key):
+                self._rewrite_superblocks(pipeline)
 
     def _rewrite_superblocks(self, pipeline: Pipeline) -> None:
         if pipeline.committed and isinstance(pipeline.committed.state, ArrayState):

@@ -68,7 +68,7 @@ class SuperblockWrites(Part):
             self.election.may_open_gate and self.election.has_lease
         ):
             return
-        late = self.hooks.former_writers.possibly_writing
+        late = self.hooks.former_writers.possibly_writing_to(pipeline.entry.state.uuid)
         if late and pipeline.entry.state.released:
             pipeline.stall_reason = self.hooks.former_writers.fence_silent_writers(late) or ""
             return
@@ -163,7 +163,8 @@ class SuperblockWrites(Part):
         """Return why the superblock writes must be retried before nodes get the commit, or None."""
         former = self.hooks.former_writers
         if busy := [one for _, one in ev.failed if isinstance(one, verdicts.StillClaimed)]:
-            return former.fence_silent_writers(former.possibly_writing) or busy[0].message
+            late = former.possibly_writing_to(state.uuid)
+            return former.fence_silent_writers(late) or busy[0].message
         unrecorded = has_unrecorded_failure(
             state, ev.written, self.stable_state.version_on_members(state.uuid)
         )

@@ -81,8 +81,8 @@ class SyncRunner:
         return bool(budget.syncs_max or budget.total_speed_kib or self._env.config.shared_disks)
 
     def awaits_own_range(self, array: ArrayId) -> bool:
-        """Return whether no other node may move a range yet. Other nodes withhold their reports in
-        that case, but the writer sends itself none."""
+        """Return whether no other node may move a range yet. Other nodes leave the array out of
+        their reports in that case, but the writer sends itself none."""
         return self._suspensions.is_moving_for_earlier_writer(array, self._stable_state.term)
 
     def has_no_sync_work(self, array: ArrayId) -> bool:
@@ -278,11 +278,15 @@ class SyncRunner:
         if sync.done:
             del self.jobs[state.uuid]
 
-    def on_report(self, incarnation: Incarnation) -> None:
-        """Resend the current suspended ranges to a daemon that has connected or restarted."""
+    def on_report(self, incarnation: Incarnation, is_new: Callable[[str], bool]) -> None:
+        """Resend the current suspended ranges to a daemon that has connected or restarted.
+        `is_new` selects the arrays that its report covers for the first time."""
         for sync in self.jobs.values():
-            sync.on_restarted(incarnation)
+            if is_new(sync.array):
+                sync.on_restarted(incarnation)
         for suspended in self._detector.reports[incarnation].suspended_ranges:
+            if not is_new(suspended.array):
+                continue
             # Drop the coordinator so that `end_leftover_suspensions` also covers this node's range.
             left = self.orphaned_ranges.pop(suspended.array, None)
             if left is not None and suspended.array not in self.jobs:  # a job shares the timer key
