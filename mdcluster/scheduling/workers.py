@@ -42,6 +42,7 @@ class _Call:
     function: Callable[[], Any]
     priority: Priority
     result: "asyncio.Future[Any]"
+    is_abandoned: bool = False  # Its caller has gone, so a later caller must notice that it hangs.
 
 
 @dataclass(slots=True, eq=False)
@@ -110,7 +111,8 @@ class Workers:
                 self._raise_if_all_threads_hang(key, queue, deadline_s)
                 if queue.busy_s() >= end_s:
                     if not keep_waiting():
-                        queue.overdue |= queue.calls[0] is own and _has_started(queue.job)
+                        is_late = queue.calls[0] is own or queue.calls[0].is_abandoned
+                        queue.overdue |= is_late and _has_started(queue.job)
                         raise _timeout_error(key, deadline_ms)
                     end_s += deadline_s
                 left_s = max(end_s - queue.busy_s(), min(deadline_s, scheduler.TICK_S))
@@ -136,6 +138,7 @@ class Workers:
 
     def _withdraw(self, key: str, queue: _DeviceQueue, call: _Call) -> None:
         """Drop the call of a caller that has given up, unless it has started."""
+        call.is_abandoned = True
         if queue.calls[0] is not call:
             queue.calls.remove(call)
         elif queue.job and SCHEDULER.cancel(queue.job):

@@ -56,6 +56,21 @@ async def test_a_late_access_keeps_its_device_until_it_returns() -> None:
     assert await workers.run("a", LIMIT_MS, lambda: 2) == 2
 
 
+async def test_a_hung_call_whose_caller_has_gone_delays_only_one_later_call() -> None:
+    """Otherwise every scan of all disks, for any array, would wait for its whole deadline."""
+    workers, started, go = Workers(), threading.Event(), threading.Event()
+    first = asyncio.create_task(
+        workers.run("a", LIMIT_MS, lambda: started.set() or go.wait(LIMIT_S))
+    )
+    await asyncio.to_thread(started.wait, LIMIT_S)
+    first.cancel()
+    with pytest.raises(IoTimeoutError, match="no answer within 20 ms"):
+        await workers.run("a", 20, lambda: None)
+    assert workers.is_overdue("a")
+    go.set()
+    await workers.wait_idle()
+
+
 async def test_waiting_for_a_turn_has_the_same_deadline() -> None:
     workers, go = Workers(), threading.Event()
     first = asyncio.create_task(workers.run("a", LIMIT_MS, lambda: go.wait(LIMIT_S)))
