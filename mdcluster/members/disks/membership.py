@@ -25,6 +25,7 @@ from mdcluster.members.disks.access import DiskAccess
 from mdcluster.members.errors import MembersError
 from mdcluster.members.marks import Mark, MarkRequest, shows_mark, users_of, write_mark
 from mdcluster.scheduling.clock import boottime_ms
+from mdcluster.scheduling.tasks import start_job
 
 PARALLEL_CALLS: Final = 16
 TIMEOUTS_MAX: Final = 4
@@ -60,6 +61,7 @@ class Membership:
         self._last_attached: dict[DeviceId, DiskIdentity] = {}
         self._last_found: dict[DeviceId, DiskIdentity | None] = {}
         self._timeouts_ms: dict[NodeId, deque[int]] = defaultdict(partial(deque, (), TIMEOUTS_MAX))
+        self._inquiries: dict[DeviceId, asyncio.Task[None]] = {}
         self._is_exiting = False
 
     @property
@@ -127,23 +129,52 @@ class Membership:
             same = [seen for seen in scans if seen.device == device]
             if marked := (await self.ask(state, member, same)).members:
                 return marked[0]
-        path = await registry.find(device)
+        seen = await self._read(device, disks.timing.write_deadline_ms)
+        await self.refuse_clone(state, member, seen)
+        return seen.path
+
+    async def locate_for_probe(self, state: ArrayState, member: Member) -> str:
+        """Return the path at which to probe the member, or raise MdclusterError.
+
+        This waits for no other node, whose silence would count against this node's storage. The
+        nodes are asked in the background, so only later probes can refuse an unknown clone. That is
+        safe because a probe changes no byte.
+        """
+        disks, device = self._disks, member.device
+        if self._call is None or device in disks.in_use_by(state.uuid):
+            return await disks.registry.find(device)
+        try:
+            seen = await self._read(device, disks.timing.probe_deadline_ms)
+        finally:
+            if device not in self._inquiries:
+                self._inquiries[device] = start_job("member inquiry", self._inquire(state, member))
+        is_open = member in state.writable and self._is_current(state, member, seen)
+        if is_open and disks.registry.is_known_clone(seen) and users_of(seen):
+            raise _clone_error(state, seen)
+        return seen.path
+
+    async def _inquire(self, state: ArrayState, member: Member) -> None:
+        """Let the registry learn which disk is the member."""
+        try:
+            with suppress(MdclusterError):
+                await self.locate(state, member)
+        finally:
+            del self._inquiries[member.device]
+
+    async def _read(self, device: DeviceId, deadline_ms: int) -> DeviceScan:
+        path = await self._disks.registry.find(device)
         read = partial(scan_device, path, probe=False)
-        seen = await disks.workers.run(path, disks.timing.write_deadline_ms, read)
+        seen = await self._disks.workers.run(path, deadline_ms, read)
         if seen.problem:
             raise MembersError(seen.problem)
-        await self.refuse_clone(state, member, seen)
-        return path
+        return seen
 
     async def refuse_clone(self, state: ArrayState, member: Member, seen: DeviceScan) -> None:
         """Raise CloneError for a clone that passes for current. Older ones fail other checks."""
         if seen.device != member.device or not self._is_current(state, member, seen):
             return
         if seen.path in (await self.ask(state, member, [seen])).clones:
-            raise CloneError(
-                f"{seen.path} is a clone, not the disk on which {state.name} last ran; "
-                f"{views.REMAP_ADVICE}"
-            )
+            raise _clone_error(state, seen)
 
     async def expected_users(self, device: DeviceId, path: str) -> tuple[NodeId, ...]:
         """Return the other nodes that must be using the disk if it is the member, for a fence.
@@ -246,7 +277,7 @@ class Membership:
         deadline_s = self._disks.timing.probe_deadline_ms / 1000
         result = _NoMark.NOBODY
         try:
-            async with self._calls, asyncio.timeout(deadline_s / 2):  # A probe round includes this.
+            async with self._calls, asyncio.timeout(deadline_s / 2):  # A round includes this.
                 for node in (one for one in nodes if one != self._disks.me):
                     with suppress(MdclusterError):
                         is_skipped = skips_slow and self._is_slow(node)
@@ -271,6 +302,12 @@ class Membership:
     def _is_slow(self, node: NodeId) -> bool:
         since_ms = boottime_ms() - self._disks.timing.write_deadline_ms
         return sum(at_ms > since_ms for at_ms in self._timeouts_ms[node]) == TIMEOUTS_MAX
+
+
+def _clone_error(state: ArrayState, seen: DeviceScan) -> CloneError:
+    return CloneError(
+        f"{seen.path} is a clone, not the disk on which {state.name} last ran; {views.REMAP_ADVICE}"
+    )
 
 
 def _version(seen: DeviceScan) -> CommitVersion:

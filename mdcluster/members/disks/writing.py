@@ -177,7 +177,7 @@ class MemberWriter:
         """Test that this node can write and read the member. Return the error, or None."""
         try:
             if member := state.member(device):
-                path = await self._membership.locate(state, member)
+                path = await self._membership.locate_for_probe(state, member)
             else:
                 path = await self._disks.registry.find(device)
             ids = (

@@ -65,6 +65,15 @@ class Pair:
         _, failed = await host.write_superblocks(entry)
         return {device: type(verdict) for device, verdict in failed}
 
+    async def locate(self, device=DEVICE):
+        return await self.writer.members.membership.locate(self.state, self.state.member(device))
+
+    async def probe(self):
+        """Probe the first member, and wait for the question that this sends to the owner."""
+        refusal = await self.writer.members.writer.probe(self.state, DEVICE)
+        await asyncio.gather(*self.writer.members.membership._inquiries.values())
+        return refusal
+
     async def erase(self, path):
         return await self.writer.members.eraser.erase(ARRAY, at_path_only(DEVICE), str(path), True)
 
@@ -104,7 +113,7 @@ async def test_nothing_is_written_to_a_clone_and_the_member_is_found_again(pair,
     if restarts:
         pair.restart_writer()
     assert "is a clone" in str(await pair.writer.members.writer.zero_slot(pair.state, 5))
-    assert "is a clone" in str(await pair.writer.members.writer.probe(pair.state, DEVICE))
+    assert "is a clone" in str(await pair.probe())
     assert await pair.commit(pair.writer, pair.state) == {DEVICE: OnlyClone}
     pair.restore_path()
     await pair.writer.members.present()
@@ -128,16 +137,41 @@ async def test_the_owner_answers_until_its_disks_record_the_stop(pair):
     assert await pair.commit(pair.writer, pair.state, 5) == {}
 
 
+async def test_a_probe_does_not_wait_for_a_silent_owner(pair):
+    asked, answer = [], asyncio.get_running_loop().create_future()
+
+    async def stay_silent(node, *_):
+        asked.append(node)
+        return await answer
+
+    pair.call = stay_silent
+    pair.restart_writer()
+    while not asked:
+        assert await pair.writer.members.writer.probe(pair.state, kit.device(1)) is None
+    assert await pair.writer.members.writer.probe(pair.state, kit.device(1)) is None
+    assert asked == [kit.NODES[1]]
+    assert not answer.done(), "the question has timed out"
+    answer.set_result(None)
+
+
+async def test_a_probe_learns_which_of_two_disks_is_the_member(pair):
+    pair.restore_path()
+    assert "was not found" in str(await pair.probe())
+    assert await pair.probe() is None
+    assert pair.writer.members.paths[DEVICE] == str(pair.member)
+
+
 async def test_without_the_owner_commits_reach_all_disks_but_known_clones(pair):
-    assert "is a clone" in str(await pair.writer.members.writer.probe(pair.state, DEVICE))
+    await pair.probe()
     pair.is_connected = False
+    assert "is a clone" in str(await pair.probe())
     assert await pair.commit(pair.writer, pair.state) == {DEVICE: OnlyClone}
 
 
 async def test_another_disk_gets_no_commit_while_the_owner_may_yet_answer(pair):
     pair.restore_path()
     hidden = pair.clone.rename(pair.dev.parent / "unmapped")
-    assert await pair.writer.members.writer.probe(pair.state, DEVICE) is None
+    assert await pair.probe() is None
     hidden.replace(pair.member)
     pair.owner.members.registry.forget(DEVICE)
     assert await pair.commit(pair.writer, pair.state) == {DEVICE: Unreachable}
@@ -221,11 +255,11 @@ async def test_an_owner_whose_storage_hangs_is_not_awaited_for_each_member(pair,
     pair.call = time_out
     pair.restart_writer()
     monkeypatch.setattr(membership, "boottime_ms", lambda: sum(waits_ms))
-    probes = (pair.writer.members.writer.probe(pair.state, kit.device(1)) for _ in range(10))
-    assert set(await asyncio.gather(*probes)) == {None}
+    paths = await asyncio.gather(*(pair.locate(kit.device(1)) for _ in range(10)))
+    assert set(paths) == {str(pair.dev / "b")}
     assert len(waits_ms) == membership.TIMEOUTS_MAX
     waits_ms[:] = [3_600_000]
-    await pair.writer.members.writer.probe(pair.state, kit.device(1))
+    await pair.locate(kit.device(1))
     assert len(waits_ms) == 2
 
 
