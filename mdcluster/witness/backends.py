@@ -1,10 +1,12 @@
 """Selection of the witness's storage (disk or etcd), and its checks for `mdclusterd --check`."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from mdcluster.config.quorum import QuorumSettings
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.rules.cluster.witness_votes import target_votes
 from mdcluster.errors import MdclusterError
 from mdcluster.witness.client import Backend, WitnessError
@@ -14,8 +16,10 @@ if TYPE_CHECKING:
     from mdcluster.witness.etcd import EtcdWitness
 
 
-def open_backend(settings: QuorumSettings, cluster: str) -> Backend:
-    return QuorumDisk(settings.disk) if settings.disk else _open_etcd(settings, cluster)
+def open_backend(settings: QuorumSettings, cluster: Callable[[], ClusterState]) -> Backend:
+    if not settings.disk:
+        return _open_etcd(settings, cluster().uuid)
+    return QuorumDisk(settings.disk, lambda: cluster().supports(Feature.REUSED_WITNESS_SLOTS))
 
 
 def _open_etcd(settings: QuorumSettings, cluster: str) -> "EtcdWitness":

@@ -82,7 +82,7 @@ class WitnessService:
         if key not in self._clients:
             # Open in a thread, since importing the HTTP library for etcd would delay heartbeats.
             backend = await self._run_in_thread(
-                settings.location, partial(open_backend, key, cluster)
+                settings.location, partial(open_backend, key, self._cluster)
             )
             self._clients.setdefault(key, WitnessClient(backend, cluster))
         return self._clients[key]

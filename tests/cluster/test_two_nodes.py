@@ -58,6 +58,17 @@ def test_each_failure_in_turn(tmp_path, witness):
         assert sorted(m.state for m in cluster.detail("r").members) == ["faulty", "in_sync"]
 
 
+def test_a_quorum_disk_with_wasted_slots_gets_its_vote(tmp_path):
+    witness = QuorumDisk(tmp_path / "quorum")
+    witness.waste_slots()
+    with TwoNodeCluster(tmp_path, 2, settings=witness.settings) as cluster:
+        cluster.start_all()
+        cluster.until_witness(witness.id)
+        writer, follower = cluster.writer_and_follower()
+        writer.kill()
+        assert cluster.writer() is follower
+
+
 def kill_either_node(cluster, load):
     for role in (0, 1):
         victim = cluster.writer_and_follower()[role]

@@ -30,7 +30,7 @@ def add_quorum_disk(report: InspectionReport, path: str) -> None:
 
 
 def _report_disk(report: InspectionReport, disk: QuorumDisk) -> None:
-    contents = disk.read()
+    contents, slots_free = disk.read(), disk.count_free_slots()
     newest = max(contents.registers.values(), key=lambda one: one.snapshot_term, default=None)
     entries = load_snapshot(disk, newest).entries if newest and newest.snapshot_term else ()
     cluster = newest.cluster if newest else None
@@ -54,13 +54,13 @@ def _report_disk(report: InspectionReport, disk: QuorumDisk) -> None:
             "path": disk.location,
             "uuid": contents.id,
             "cluster_uuid": cluster,
-            "slots_free": SLOTS - disk.slots_taken,
+            "slots_free": slots_free,
             "nodes": nodes,
             "commits": commits,
         }
     )
     lines = (
-        f"  cluster {cluster or 'none yet'}, {disk.slots_taken} of {SLOTS} slots used",
+        f"  cluster {cluster or 'none yet'}, {SLOTS - slots_free} of {SLOTS} slots used",
         *("  newest commit of {name}: (term, seq) = ({term}, {seq})".format(**c) for c in commits),
     )
     rows = tuple(tuple(map(str, node.values())) for node in nodes)

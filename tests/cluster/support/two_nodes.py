@@ -1,17 +1,22 @@
 """A two-node cluster, and a quorum disk that can be its witness."""
 
+import gzip
 import json
 import sys
+from pathlib import Path
 
 import pytest
 
 from mdcluster.control.verbs import Verb
+from mdcluster.witness.disk import SLOT_BYTES, SLOTS, SLOTS_OFFSET_BYTES
 from mdcluster.witness.initialize import initialize
 from tests.blocks import BLOCK_BYTES, ContentError, scattered_blocks
 from tests.cluster.support import fork_server
 from tests.cluster.support.images import assert_has_writes
 from tests.cluster.support.traced import TracedCluster
 from tests.cluster.support.workload import Workload
+
+WASTED_DISK = Path(__file__).parents[2] / "fixtures/quorum-disk-1-wasted.gz"
 
 
 class QuorumDisk:
@@ -22,6 +27,13 @@ class QuorumDisk:
             file.truncate(256 << 20)
         self.path, self.id = path, initialize(str(path))
         self.settings = f"[quorum]\ndisk = '{path}'\n"
+
+    def waste_slots(self):
+        """Fill all slots with one that two rivals at release 0.9 have both lost."""
+        image = gzip.decompress(WASTED_DISK.read_bytes())
+        with self.path.open("r+b") as file:
+            file.seek(SLOTS_OFFSET_BYTES)
+            file.write(image[SLOTS_OFFSET_BYTES + SLOT_BYTES :][:SLOT_BYTES] * SLOTS)
 
     def kill(self):
         self.path.rename(self.path.with_suffix(".away"))

@@ -47,6 +47,24 @@ def terms(accessed):
     return {record.node: record.term for record in accessed.records}
 
 
+def poke(path, offset, data):
+    with open(path, "r+b") as file:
+        file.seek(offset)
+        file.write(data)
+
+
+def before_write(client, number, act):
+    real, calls = client.backend._write, []
+
+    def intercepted(offset, data):
+        calls.append(offset)
+        if len(calls) == number:
+            act(offset, data)
+        real(offset, data)
+
+    client.backend._write = intercepted
+
+
 def check_witness_contract(connect):
     """Check the contract that the core relies on. Each `connect()` simulates a daemon restart."""
     assert (read(connect()).records, read(connect()).snapshot) == ((), None)

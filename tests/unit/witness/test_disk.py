@@ -22,7 +22,15 @@ from mdcluster.witness.disk import MIB, SLOTS_OFFSET_BYTES, QuorumDisk
 from mdcluster.witness.initialize import initialize
 from tests.unit.limits import LIMIT_S
 from tests.unit.tools.schemas import check
-from tests.unit.witness.kit import check_witness_contract, read, snapshot, terms, write
+from tests.unit.witness.kit import (
+    before_write,
+    check_witness_contract,
+    poke,
+    read,
+    snapshot,
+    terms,
+    write,
+)
 
 FIXTURE = Path(__file__).parents[2] / "fixtures" / "quorum-disk-1.gz"
 FIRST_FLAG = SLOTS_OFFSET_BYTES + 4096
@@ -46,27 +54,9 @@ def connect(path, cluster="c"):
     return WitnessClient(QuorumDisk(path), cluster)
 
 
-def poke(path, offset, data):
-    with open(path, "r+b") as file:
-        file.seek(offset)
-        file.write(data)
-
-
 def peek(path, length=MIB):
     with open(path, "rb") as file:
         return file.read(length)
-
-
-def before_write(client, number, act):
-    real, calls = client.backend._write, []
-
-    def intercepted(offset, data):
-        calls.append(offset)
-        if len(calls) == number:
-            act(offset, data)
-        real(offset, data)
-
-    client.backend._write = intercepted
 
 
 def client_with_torn_write(path, number):
