@@ -168,6 +168,12 @@ DANGERS = """python -c '
 from types import SimpleNamespace
 from mdcluster.daemon.checks.volume_groups import autoactivation_dangers
 print(autoactivation_dangers([SimpleNamespace(name="data")]))'"""
+ASSEMBLE_BY_HAND = """
+eval $(mdadm --detail --export /dev/md1?? | grep MD_UUID); mkdir -p /etc/mdadm/mdadm.conf.d
+touch /etc/mdadm/mdadm.conf
+echo "ARRAY <ignore> UUID=$MD_UUID" >/etc/mdadm/mdadm.conf.d/inner.conf
+mdadm --stop /dev/md1??; mdadm --assemble /dev/md/inner --uuid=$MD_UUID /dev/vg/lv; udevadm settle
+"""
 UNDER_THE_LOCK = """
 import asyncio, pathlib, subprocess, time
 from mdcluster.failover.host.commands import Commands
@@ -206,7 +212,10 @@ def test_lvm_and_mdadm_leave_a_guests_disk_alone(lab):
         return shell(node, f"{change}; {query}").split()
 
     assert types() == ["LVM2_member", "linux_raid_member"]
-    shell(node, "grep -w active /proc/mdstat | grep ^md1; mdadm --stop /dev/md1??")
+    shell(node, "grep -w active /proc/mdstat | grep ^md1")
+    assert "no longer assemble /dev/md1" in shell(node, DANGERS)
+    assert "no longer assemble" not in shell(node, ASSEMBLE_BY_HAND + DANGERS)
+    shell(node, "rm /etc/mdadm/mdadm.conf.d/inner.conf; mdadm --stop /dev/md1??")
     shell(node, f"cp {GUESTS_RULE} /etc/udev/rules.d; udevadm control --reload")
     assert types() == ["mdcluster_guest"] * 2
     shell(node, "grep ^md1 /proc/mdstat", 1)
