@@ -1,10 +1,13 @@
 """Applying commits to this node's arrays, and unblocking the writes that waited for them."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Final
 
 from mdcluster.core import effects, events
+from mdcluster.core.backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.foreign_writes import ForeignWrite
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
@@ -18,6 +21,9 @@ from mdcluster.runtime.effects.reservations import MemberReservations
 from mdcluster.runtime.effects.runner import Handlers, Runner, logging_errors
 from mdcluster.runtime.interfaces import Applier
 
+GATES_RETRY_MIN_S: Final = 1.0
+GATES_RETRY_MAX_S: Final = 60.0
+
 
 @dataclass
 class CommitEffects:
@@ -29,6 +35,7 @@ class CommitEffects:
     _reservations: MemberReservations | None
     _on_applied: Callable[[ArrayState], Awaitable[None]]
     _gates_due: set[ArrayId] = field(default_factory=set)
+    _gate_retries: dict[ArrayId, tuple[asyncio.TimerHandle, float]] = field(default_factory=dict)
 
     def handlers(self) -> Handlers:
         return {
@@ -85,6 +92,21 @@ class CommitEffects:
         if self._run.is_running(array):
             with logging_errors("add error gates", array):
                 await self._driver.add_gates(array)
+        self._retry_missing_gates(array)
+
+    def _retry_missing_gates(self, array: ArrayId) -> None:
+        """A member without its gate or guard can lose writes, and no other commit may ever come."""
+        delay_s = GATES_RETRY_MIN_S
+        if last := self._gate_retries.pop(array, None):
+            last[0].cancel()
+            delay_s = doubled(last[1], GATES_RETRY_MAX_S)
+        if any(one == array for one, _ in self._driver.ungated()):
+            timer = asyncio.get_running_loop().call_later(delay_s, self.add_gates_soon, array)
+            self._gate_retries[array] = timer, delay_s
+
+    def close(self) -> None:
+        for timer, _ in self._gate_retries.values():
+            timer.cancel()
 
     async def _find_old_copy(self, effect: effects.Apply) -> ForeignWrite | None:
         state, version = effect.entry.state, effect.entry.version

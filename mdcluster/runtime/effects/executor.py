@@ -85,6 +85,7 @@ class Executor:
 
     async def close(self) -> None:
         self._ownership.close()
+        self._commits.close()
         self._run.arrays.close()
         await self._run.close()
 

@@ -293,6 +293,17 @@ async def test_error_gates_close_and_are_released_ahead_of_the_queue():
     await rig.executor.close()
 
 
+async def test_missing_guards_are_tried_again_without_a_commit(monkeypatch):
+    monkeypatch.setattr("mdcluster.runtime.effects.commits.GATES_RETRY_MIN_S", 0.001)
+    rig = Rig(FakeGatedDriver())
+    rig.driver.ungated = lambda: [(ARRAY, DEVICE)] * (rig.driver.calls.count("add_gates") < 3)
+    rig.start(apply(2)[0])
+    await rig.wait_until(lambda: not rig.driver.ungated())
+    await asyncio.sleep(0.05)
+    assert rig.driver.calls.count("add_gates") == 3
+    await rig.executor.close()
+
+
 async def test_effects_of_an_array_run_one_after_the_other(rig: Rig) -> None:
     let = rig.block_call("apply")
     first, applied = apply(2)
