@@ -17,6 +17,7 @@ from mdcluster.failover.guests.unmanaged import UnmanagedMigration
 from mdcluster.failover.host.commands import Commands
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command
+from mdcluster.tools.commands.single_result import report_result
 from mdcluster.tools.output import Output
 
 _INTERRUPTS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -24,8 +25,8 @@ _INTERRUPTS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 def run(command: Command, client: Client, output: Output) -> int:
     guest, node = command.named_devices
-    result = {"action": "migrate_guest", "node": node}
-    try:
+
+    def act() -> str:
         if refusal := _refusal(queries.status(client), guest, node):
             raise MdclusterError(refusal)
         path = command.options.get("config", str(SETTINGS_FILE))
@@ -40,17 +41,11 @@ def run(command: Command, client: Client, output: Output) -> int:
             )
             if command.has("dry-run"):
                 asyncio.run(migration.check())
-                result |= {"state": "planned", "text": f"{guest} would migrate to {node}"}
-            else:
-                asyncio.run(_migrate(migration, output))
-                result |= {"state": "done", "text": f"{guest} runs on {node}"}
-        output.info(result["text"])
-    except MdclusterError as error:
-        result |= {"state": "refused", "text": str(error), "code": error.refusal.code}
-        output.error(str(error))
-    if command.has("json"):
-        output.print_json({"results": [result]})
-    return int(result["state"] == "refused")
+                return f"{guest} would migrate to {node}"
+            asyncio.run(_migrate(migration, output))
+            return f"{guest} runs on {node}"
+
+    return report_result(command, output, {"action": "migrate_guest", "node": node}, act)
 
 
 def _refusal(status: ClusterStatus, guest: str, node: str) -> Refusal | None:
