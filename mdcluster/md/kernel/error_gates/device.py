@@ -301,8 +301,6 @@ class GateDevice:
 
     def prepare_for_no_daemon(self) -> None:
         """Prepare to run without a daemon: after a path error, I/O is parked and uses no CPU."""
-        if self.delays_reads() and not _has_io_in_flight(self._park_device_path):
-            self._reset_park_device()  # A daemon of an older release would not know the hold.
         self.suspend_park_device()
         self.park_queued_io()
 
