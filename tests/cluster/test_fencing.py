@@ -35,13 +35,13 @@ def virtual_hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, agent: Path) -> Iterator[TracedCluster]:
+def cluster(tmp_path: Path, agent: Path, request: pytest.FixtureRequest) -> Iterator[TracedCluster]:
     """Three daemons that run the array `r`, with the agent as their only fence provider."""
     nodes = "".join(f"[fence.agent.nodes.{x}]\nplug = '{tmp_path}/{x}.pid'\n" for x in "abc")
     settings = (
         f"[fence]\norder = ['agent']\n[fence.agent]\ncommand = '{agent}'\nsettle_ms = 0\n{nodes}"
     )
-    with TracedCluster(tmp_path, settings=settings) as made:
+    with TracedCluster(tmp_path, settings=settings + getattr(request, "param", "")) as made:
         made.start_all()
         for daemon in made.daemons.values():
             (tmp_path / f"{daemon.name}.pid").write_text(str(daemon.pid))
@@ -146,14 +146,21 @@ def test_a_host_that_is_in_no_clusterips_is_never_switched_off(tmp_path: Path) -
     assert "[fence.agent.nodes.aa]: clusterips has no such node; its nodes are a" in done.stderr
 
 
+@pytest.mark.parametrize(
+    ("cluster", "is_held"),
+    [("", False), ("[policy]\nfeature_level_max = 9\n", True)],
+    ids=["recorded", "held"],
+    indirect=["cluster"],
+)
 def test_a_virtual_machine_is_switched_on_before_it_is_switched_off(
-    virtual_hosts: None, cluster: TracedCluster, agent: Path
+    virtual_hosts: None, cluster: TracedCluster, agent: Path, is_held: bool
 ) -> None:
     (log := agent.with_name("fence_process.log")).touch()
     writer = cluster.writer()
     victim = next(d for d in cluster.live_daemons if d is not writer)
     recorded = f"hazards for the fencing of {victim.name}: virtual"
-    cluster.until(lambda: recorded in run_mdcadm(writer, "--history").stdout, "it is recorded")
+    if not is_held:
+        cluster.until(lambda: recorded in run_mdcadm(writer, "--history").stdout, "it is recorded")
     victim.freeze()
     writer.until_event("node_fenced")
     victim.wait_exit()

@@ -27,6 +27,12 @@ BUGS = {
     "paused_watchdog_counts": (passive, "watchdog_defect", nothing, "watchdog-paused-machine"),
     "hazards_are_not_recorded": (hazards, "next_record", nothing, "watchdog-paused-machine"),
     "only_the_record_counts": (Upgrade, "send_profile", nothing, "watchdog-hazard-level-9"),
+    "held_level_hides_hazards": (
+        Upgrade,
+        "_is_held_below_hazards",
+        nothing,
+        "watchdog-hazard-held-level",
+    ),
     "cured_hazard_stays": (hazards, "next_record", _only_adds_hazards, "watchdog-hazard-cured"),
     "old_daemons_request_counts": (
         FailureDetector,
