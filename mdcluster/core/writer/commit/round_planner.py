@@ -460,9 +460,16 @@ class RoundPlanner:
             if force:
                 failures += self._failures_for_outdated(state, round_, failures)
             return StartPlan(tuple(sorted(running_nodes)), failures)
-        can_start = bool(failures or not found)
-        hint = self._start_advice(state, round_, can_start=can_start, has_omitted=bool(unlisted))
+        if not found:  # No node got as far as the members, so --run would change nothing.
+            hint = "" if self._has_asked_all(round_) else "cure that, or try another node"
+        else:
+            hint = self._start_advice(
+                state, round_, can_start=bool(failures), has_omitted=bool(unlisted)
+            )
         return Refusal(Code.PREPARE_FAILED, f"{state.name}: {text}", hint)
+
+    def _has_asked_all(self, round_: Round) -> bool:
+        return self._detector.candidates() <= set(round_.participants)
 
     def _start_advice(
         self, state: ArrayState, round_: Round, *, can_start: bool, has_omitted: bool
@@ -473,7 +480,7 @@ class RoundPlanner:
         scope = ["--local"] if state.exclusive else []
         cure = mdcadm("--assemble", *scope, "--run", state.name)
         degraded = Hint("to start it without those members, run ", cure)
-        if has_omitted or set(self._detector.candidates()) <= set(round_.participants):
+        if has_omitted or self._has_asked_all(round_):
             return degraded if can_start else "no node can start it without them"
         harmless = "restore that node's access, or try another node"
         return Hint(harmless, "; ", degraded) if can_start else harmless
