@@ -168,6 +168,7 @@ class EraseSuperblock:
     device: DeviceId
     path: str
     force: bool  # erase even a device that belongs to another cluster
+    absent: tuple[NodeId, ...] = ()  # a reservation stays if it locks out one of these voters
 
 
 # --- the md driver -----------------------------------------------------------------------

@@ -169,7 +169,9 @@ _EFFECTS: dict[type, Callable[[Any], str]] = {
     fx.WriteSuperblocks: _key_and_version,
     fx.WriteNonces: lambda e: " ".join([e.array, *(m.device for m in e.members)]),
     fx.DropNonces: _no_details,
-    fx.EraseSuperblock: lambda e: f"{e.device} of {e.array}",
+    fx.EraseSuperblock: lambda e: " ".join(
+        [f"{e.device} of {e.array}", *(f"(keeps {node} out)" for node in e.absent)]
+    ),
     fx.PrepareDevices: lambda e: " ".join(
         [e.array, *(c.device for c in e.claims), *_prepare_flags(e)]
     ),

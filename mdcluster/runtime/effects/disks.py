@@ -149,10 +149,10 @@ class DiskEffects:
         return events.SuperblocksWritten(ArrayId(entry.key), entry.version, written, failed)
 
     async def _erase_superblock(self, effect: effects.EraseSuperblock) -> Refusal | None:
-        paths = self._reservations.paths_of([effect.device]) if self._reservations else []
+        paths = await self._reservations.verified_paths(effect.device) if self._reservations else []
         why = await self._disks.eraser.erase(effect.array, effect.device, effect.path, effect.force)
         if self._reservations and not why:
-            await self._reservations.clear(paths)
+            await self._reservations.clear_unless_fencing(paths, effect.absent)
         return why
 
     async def _write_nonces(self, effect: effects.WriteNonces) -> events.NoncesWritten:

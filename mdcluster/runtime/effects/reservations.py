@@ -13,6 +13,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.model.reasons import Refusal
 from mdcluster.errors import MdclusterError
+from mdcluster.fence.reservations.commands import key_of
 from mdcluster.fence.reservations.registrations import Registrations
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.registry import DeviceRegistry
@@ -146,6 +147,31 @@ class MemberReservations:
 
     async def clear(self, paths: Iterable[str]) -> None:
         await asyncio.gather(*map(self._registrations.clear, paths))
+
+    async def clear_unless_fencing(self, paths: Iterable[str], absent: Collection[NodeId]) -> None:
+        """Clear each reservation, unless it locks out an `absent` node. That host may only be
+        frozen, and would write to the disk after its reuse."""
+        for path in paths:
+            if absent and await self._may_lock_out(path, absent):
+                log.warning(
+                    "%s stays reserved, because a fenced host could still write to it; once that "
+                    "host is rebooted or powered off, use sg_persist --out --clear",
+                    path,
+                )
+            else:
+                await self._registrations.clear(path)
+
+    async def _may_lock_out(self, path: str, nodes: Collection[NodeId]) -> bool:
+        try:
+            status = await self._registrations.status(path)
+        except MdclusterError:
+            return True
+        return status.reserved and any(key_of(node) not in status.keys for node in nodes)
+
+    async def verified_paths(self, device: DeviceId) -> list[str]:
+        """Like `paths_of`, for a disk that no array holds open. Another may have its name now."""
+        scans = [await self._registry.scan_device(x, probe=False) for x in self.paths_of([device])]
+        return [seen.path for seen in scans if seen.device == device]
 
     def forget_if_released(self, state: ArrayState) -> None:
         for path in self.paths_of(m.device for m in state.members if state.released):

@@ -147,10 +147,8 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "daemon/checks/sites:_quorum_warnings": Harmless("The arrays wait after such a loss.", count=2),
     "daemon/checks/sites:site_warnings": Harmless(
         "A member or node without a site only loses the benefits of one.", count=5),
-    "daemon/checks/volume_groups:_autoactivated_groups": Prevented(
+    "daemon/checks/volume_groups:autoactivation_dangers": Prevented(
         "The packaged udev rule stops that activation."),
-    "daemon/checks/volume_groups:autoactivation_dangers": Relayed(
-        "It passes on `_autoactivated_groups`."),
     "daemon/checks/writable_files:writable_files": Refused(
         "Any local user could become root.",
         "unit/daemon/test_access.py::test_a_file_that_anyone_can_change_is_refused"),
@@ -385,9 +383,9 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "md/kernel/driver/arrays:Arrays.inherit": Fault(
         "The host has lost its state directory under a running array."),
     "md/kernel/driver/members:Members._add_guards": Fault(
-        "The kernel has failed to attach a member again; the next commit retries."),
+        "The kernel has failed to attach a member again. The daemon keeps trying."),
     "md/kernel/driver/members:Members.add_gates": Fault(
-        "The kernel has failed to attach a member again; the next commit retries."),
+        "The kernel has failed to attach a member again. The daemon keeps trying."),
     "md/kernel/driver/members:Members.uncover_data": Harmless(
         "Reads of those sectors fail until the next try."),
     "md/kernel/driver/read_redirects:ReadRedirects._try_end": Harmless(
@@ -471,6 +469,8 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "runtime/effects/disks:DiskEffects._drop_nonces": Harmless("The mark lies outside the data."),
     "runtime/effects/reservations:MemberReservations._refresh_member": Prevented(
         "The method confirms only after a preemption on every member."),
+    "runtime/effects/reservations:MemberReservations.clear_unless_fencing": Prevented(
+        "The disk stays closed to a fenced host."),
     "runtime/effects/runner:Runner.queue_with_result": Harmless(
         "The core gets the failure as the effect's result."),
     "runtime/effects/runner:Runner.retry_on_timeout": Harmless(

@@ -322,7 +322,11 @@ class RoundPlanner:
             else:
                 self._commits.round_done(pipeline, ())
 
-        self._rounds.erase(change, proposal.force, self._env.me, done)
+        # A host that does not answer may be frozen, with writes to this disk in its queues.
+        voters = (voter.node for voter in self._stable_state.cluster.voters if voter.node)
+        present = {x.node for x in self._detector.candidates()}
+        absent = tuple(node for node in voters if node not in present)
+        self._rounds.erase(change, proposal.force, absent, done)
 
     def _verify_members_gone(
         self, pipeline: Pipeline, change: ForgetArray, incarnations: set[Incarnation]

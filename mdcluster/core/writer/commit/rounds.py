@@ -194,10 +194,12 @@ class Rounds:
         round_ = self._new_round(RoundKind.PROBE, array, incarnations, done)
         self._send_to_all(round_, Probe(self._term, round_.round_id, array, device))
 
-    def erase(self, change: EraseDevice, force: bool, me: Incarnation, done: OnRoundDone) -> None:
+    def erase(
+        self, change: EraseDevice, force: bool, absent: tuple[NodeId, ...], done: OnRoundDone
+    ) -> None:
         array, device, path = change.array, change.device, change.path
-        round_ = self._new_round(RoundKind.ERASE, array, {me}, done)
-        self._env.emit(EraseSuperblock(round_.round_id, array, device, path, force))
+        round_ = self._new_round(RoundKind.ERASE, array, {self._env.me}, done)
+        self._env.emit(EraseSuperblock(round_.round_id, array, device, path, force, absent))
 
     def _new_round(
         self, kind: RoundKind, array: ArrayId, incarnations: set[Incarnation], done: OnRoundDone

@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
+from uuid import uuid4
 
 import pytest
 
@@ -13,8 +14,9 @@ from mdcluster.config.settings import parse_settings
 from mdcluster.core.events import Fenced
 from mdcluster.daemon import fencing
 from mdcluster.fence.reservations import registrations
-from mdcluster.fence.reservations.commands import Lun
+from mdcluster.fence.reservations.commands import Lun, key_of
 from mdcluster.fence.reservations.registrations import Registrations
+from mdcluster.fence.reservations.status import ReservationStatus
 from mdcluster.members.errors import MembersError
 from mdcluster.runtime.effects.reservations import MemberReservations
 from tests.scenarios.runner import Runner
@@ -96,3 +98,24 @@ async def test_a_standby_searches_for_a_member_but_not_at_every_poll():
     for members in ({"d1"}, {"d1", "d2"}, {"d1", "d2"}):
         await reservations._find_unseen(members)
     registry.scan.assert_awaited_once_with(only={"d2"})
+
+
+@pytest.mark.parametrize(
+    ("absent", "is_cleared"), [("", True), ("b", True), ("c", False), ("bc", False)]
+)
+async def test_an_erasure_keeps_the_reservation_that_fences_an_absent_node(absent, is_cleared):
+    """b has stopped with its key, and c was preempted."""
+    nodes = {name: str(uuid4()) for name in "abc"}
+    keys = AsyncMock()
+    keys.status.return_value = ReservationStatus({key_of(nodes[x]) for x in "ab"}, True, True)
+    reservations = MemberReservations(keys, SimpleNamespace(), cluster=Mock())
+    await reservations.clear_unless_fencing(["/d1"], [nodes[name] for name in absent])
+    assert keys.clear.called == is_cleared
+
+
+@pytest.mark.parametrize(("found", "paths"), [("d1", ["/d1"]), ("d2", [])])
+async def test_an_erasure_leaves_alone_a_disk_that_has_taken_the_name(found, paths):
+    scan = AsyncMock(return_value=SimpleNamespace(path="/d1", device=found))
+    registry = SimpleNamespace(path_of={"d1": "/d1"}.get, scan_device=scan)
+    reservations = MemberReservations(Mock(), registry, cluster=Mock())
+    assert await reservations.verified_paths("d1") == paths
