@@ -2,7 +2,7 @@
 
 The refusal must not cause an outage. A host whose daemon stays away is fenced if it runs an array,
 and its missing vote can stop the arrays of other hosts. So a node that is in service starts anyway,
-and the log, the doctor and `--check` report the fault.
+and the log, the doctor and `--check` report the fault. It takes no new array until that is cured.
 """
 
 from pathlib import Path
@@ -12,6 +12,7 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.config.keystore import newest_public_key
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.cluster import array_states
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.daemon import secret_files
 from mdcluster.daemon.checks.open_ports import keyless_links, open_witness
 from mdcluster.daemon.checks.writable_files import writable_files
@@ -46,3 +47,10 @@ def refuse_opening(before: tuple[Settings, ClusterFile], new: tuple[Settings, Cl
     found = *keyless_links(*new), *open_witness(new[0])
     if opened := [one.text for one in found if one.topic not in known]:
         raise ConfigError("\n".join(opened))
+
+
+def new_array_refusal(settings: Settings, file: ClusterFile) -> Refusal | None:
+    """Keep new data out of a cluster that is open to anyone. Only an upgrade that has bypassed the
+    installation's check leaves a daemon running like that."""
+    found = *keyless_links(settings, file), *open_witness(settings)
+    return Refusal(Code.CONFLICT, f"no new array is safe here: {found[0].text}") if found else None

@@ -14,6 +14,7 @@ from mdcluster.control.server import ControlServer
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Scope
 from mdcluster.core.model.waits import WaitCause
+from mdcluster.daemon.access import new_array_refusal
 from mdcluster.daemon.checks.bundle import SupportBundle
 from mdcluster.daemon.checks.checkup import NodeChecker
 from mdcluster.daemon.checks.sites import report_member_sites
@@ -145,6 +146,9 @@ class Frontend:
             detector=disks.forks,
             sites=lambda: live.settings.sites,
             release_refusal=auto_assembly.release_refusal,
+            new_array_refusal=lambda: new_array_refusal(
+                live.settings, live.snapshot().cluster_file
+            ),
         )
         proposals = Proposals(access, builder, mdstat.show, snapshots, forks, lookout)
         shutdown = Shutdown(runtime.wait_exchange, view, driver, service.request_stop)

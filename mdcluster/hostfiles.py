@@ -104,6 +104,13 @@ def uninstall(root: Path) -> Iterator[Path]:
             yield target
 
 
+def upgrade_cures() -> list[str]:
+    """pip runs no check, so this is a wheel's last step before the old daemon is restarted."""
+    from mdcluster import upgrade_check  # noqa: PLC0415  `make install-host` lacks its libraries.
+
+    return [*upgrade_check.cures_before_restart()]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m mdcluster.hostfiles", description=__doc__)
     parser.add_argument("action", choices=("install", "uninstall"))
@@ -114,6 +121,11 @@ def main() -> int:
     parser.add_argument("--json", action="store_true", help="print the paths as a JSON array")
     args = parser.parse_args()
     os.umask(0o022)
+    is_wheel = args.action == "install" and args.root == Path("/") and not args.python
+    if is_wheel and (cures := upgrade_cures()):
+        head = "mdcluster: do not restart mdclusterd; cure the following, and repeat this command:"
+        print(head, *(f"  * {cure}" for cure in cures), sep="\n", file=sys.stderr)
+        return 1
     try:
         work = install(args.root, args.python) if args.action == "install" else uninstall(args.root)
         paths = [str(path) for path in work]

@@ -158,6 +158,12 @@ def needed_cures(settings_file: Path, clusterips: Path, name: str, installed: st
         yield from configuration_cures(settings_file, clusterips, name or status.get("node"))
 
 
+def cures_before_restart() -> Iterator[str]:
+    """Yield the cures of a host whose files are replaced already, while the old daemon runs."""
+    if running := daemon_status(configured_path(Path(SETTINGS_FILE), "run_dir")).get("version"):
+        yield from needed_cures(Path(SETTINGS_FILE), Path(CLUSTER_FILE), "", running)
+
+
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description="Check that this host may be upgraded now.")
     add = parser.add_argument

@@ -15,6 +15,7 @@ from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.model.refusal_texts import OVERWRITE_HINT
 from mdcluster.core.rules.copies.erasing import Target, permit_overwrite
 from mdcluster.core.rules.copies.twins import Clone, Undecided
+from mdcluster.core.rules.data_loss import risk_refusal
 from mdcluster.core.rules.hints import already_member_hint, remove_member_hint
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import (
@@ -179,19 +180,46 @@ def _in_use_problem(
     return refusal
 
 
+def newer_data_refusal(seen: DeviceScan, state: ArrayState) -> Refusal | None:
+    """Refuse to add a disk that may have the array's newest data. It looks like any returning
+    member to the user, who would give `--force` without reading the reason. `seen` needs its last
+    commit."""
+    cause = _why_newer(state.uuid, seen.path, seen, state)
+    if not cause and _was_source_of_all(seen, state):
+        cause = f"{seen.path} was the source of an unfinished recovery: it may have newer data"
+    cure = "first copy its data elsewhere, or add another disk"
+    return risk_refusal(state.name, cause, cure) if cause else None
+
+
+def _was_source_of_all(seen: DeviceScan, state: ArrayState) -> bool:
+    """Whether the array was adopted from a member that this disk was still recovering."""
+    if seen.array != state.uuid or seen.last_commit is None or isinstance(seen.twin, Clone):
+        return False
+    then, current = seen.last_commit.state, {member.device for member in state.in_sync}
+    good = {member.device for member in then.in_sync}
+    was_recovering = any(member.device in current for member in then.writable)
+    return seen.device in good and good.isdisjoint(current) and was_recovering
+
+
+def _why_newer(array: ArrayId, path: str, seen: DeviceScan, state: ArrayState | None) -> str | None:
+    if seen.array != array:
+        return None
+    if seen.other_cluster:
+        return f"{path} belongs to another {seen.other_cluster}: it may have newer data"
+    if isinstance(seen.twin, Clone) or seen.written_by_mdadm or not _has_newer_data(seen, state):
+        return None
+    return f"{path} was in use without the current in-sync members: it may have newer data"
+
+
 def _overwrite_warning(
     array: ArrayId, member: NewMember, seen: DeviceScan, state: ArrayState | None
 ) -> str | None:
-    if seen.other_cluster and seen.array == array:
-        return f"{member.path} belongs to another {seen.other_cluster}: it may have newer data"
+    if newer := _why_newer(array, member.path, seen, state):
+        return newer
     if isinstance(seen.twin, Clone) and seen.superblock is not None and not seen.other_cluster:
         return f"{member.path} appears to be a clone of {seen.twin.original}"
     if seen.superblock is not None and seen.array == array and not seen.written_by_mdadm:
-        if not _has_newer_data(seen, state):
-            return None  # The disk was removed from this array and returns as a new member.
-        return (
-            f"{member.path} was in use without the current in-sync members: it may have newer data"
-        )
+        return None  # The disk was removed from this array and returns as a new member.
     found = ""
     if seen.superblock is not None:
         name = seen.superblock.set_name or md_uuid(seen.superblock.set_uuid)

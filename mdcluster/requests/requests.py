@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, Protocol
 
@@ -35,6 +35,7 @@ from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.formatting import excerpt
 from mdcluster.host.devnames import array_name_of
 from mdcluster.members.adoption import stand_in_paths
+from mdcluster.members.claims import newer_data_refusal
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.ownership import adopted_elsewhere_message, outdated_array_hint
@@ -101,8 +102,10 @@ class RequestBuilder:
         detector: ForkDetector,
         sites: Callable[[], SiteSettings],
         release_refusal: Callable[[ArrayState], Awaitable[Refusal | None]],
+        new_array_refusal: Callable[[], Refusal | None],
     ) -> None:
         self._release_refusal = release_refusal
+        self._new_array_refusal = new_array_refusal
         self._sites = sites
         self._detector = detector
         self.scope = scope
@@ -115,6 +118,8 @@ class RequestBuilder:
         """Return the changes to propose, in order. Raise RequestError for an invalid request."""
         if verb not in BUILDERS:
             raise RequestError(f"{verb} is not a change")
+        if verb in (Verb.CREATE, Verb.ADOPT) and (unsafe := self._new_array_refusal()):
+            raise RequestError(unsafe)
         starts_or_stops = isinstance(args, verbs.AssembleArgs | verbs.StopArgs)
         if starts_or_stops and (requests := self._snapshot_changes(verb, args)):
             return requests
@@ -166,11 +171,15 @@ class RequestBuilder:
             warning = "; ".join(filter(None, (warning, survivors.release_warning(Copies(state)))))
         return replace(request, warning=warning) if warning else request
 
-    async def _refuse_larger_blocks(
-        self, args: MemberArgs | verbs.GrowArgs, disks: Iterable[DeviceScan]
+    async def _refuse_risky_disks(
+        self, args: MemberArgs | verbs.GrowArgs, disks: Collection[DeviceScan]
     ) -> None:
-        """Refuse in a dry run too, and before the request's first step. Each node checks again."""
+        """Refuse in a dry run too, and before the request's first step. Each node checks the block
+        size again."""
         state = find_array(self._array_states(), args.array)
+        former = {seen.path: seen for seen in disks if seen.array == state.uuid}
+        for seen in (await self._devices.with_history(former)).values() if former else ():
+            require_acceptance(newer_data_refusal(seen, state), state, args.accept_risk)
         for new in (seen for seen in disks if seen.block_bytes > state.block_bytes):
             members = await self._devices.look(await self._visible_paths(state.writable))
             array_bytes = max([state.block_bytes, *(x.block_bytes for x in members.values())])
@@ -278,7 +287,7 @@ class RequestBuilder:
             return build.grow(args, self._array_states(), await self._devices.look(paths))
         scans = await self._devices.look(build.devices_named(args))
         requests = build.grow(args, self._array_states(), scans)
-        await self._refuse_larger_blocks(args, scans.values())
+        await self._refuse_risky_disks(args, scans.values())
         return requests
 
     async def _split(self, _verb: Verb, args: verbs.SplitArgs) -> Changes:
@@ -457,7 +466,7 @@ class RequestBuilder:
         if verb in (Verb.ADD, Verb.ATTACH):
             request = (build.add if verb is Verb.ADD else build.add_or_re_add)(args, arrays, scans)
             if isinstance(request.change, AddMember):
-                await self._refuse_larger_blocks(args, scans.values())
+                await self._refuse_risky_disks(args, scans.values())
             return (request,)
         kinds = {Verb.FAIL: build.fail, Verb.REMOVE: build.remove, Verb.READD: build.re_add}
         if verb not in kinds:

@@ -109,7 +109,8 @@ def test_the_old_site_boots_and_gives_its_half_up(sites):
     sites.new.start_all()
     sites.new.until_running("r", "a")
     assert "another cluster" in mdcadm("r", "--add", own, code=1, on=sites.new)
-    mdcadm("r", "--add", "--force", own, on=sites.new)
+    assert "--accept-risk=r" in mdcadm("r", "--add", "--force", own, code=1, on=sites.new)
+    mdcadm("r", "--add", "--force", "--accept-risk=r", own, on=sites.new)
     assert [m.state for m in sites.new.until_in_sync("r").members] == ["in_sync", "in_sync"]
 
 

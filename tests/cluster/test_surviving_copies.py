@@ -69,6 +69,9 @@ def test_adopting_a_half_re_added_member_warns(mirror):
     mirror.must_succeed(Verb.FORGET)
     ran = rig.nodes.run_tool("a", ["mdcadm", "--adopt", "--force", str(d1.path)], TIMEOUT_S)
     assert ran.returncode == 0 and "check the file system" in ran.stderr
+    d0.plug_in(d0.name)
+    ran = rig.nodes.run_tool("a", ["mdcadm", "r", "--add", "--force", str(d0.path)], TIMEOUT_S)
+    assert ran.returncode == 1 and "source of an unfinished recovery" in ran.stderr
 
 
 @pytest.mark.soak

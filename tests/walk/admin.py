@@ -35,7 +35,8 @@ class Command(threading.Thread):
     def run(self):
         admin = self._admin
         args = ARGS[self.verb](proposal=str(uuid.uuid4()), **self.args)
-        if self.verb is Verb.GROW or (self.verb is Verb.RELEASE and args.force):
+        risky = Verb.RELEASE, Verb.ADD, Verb.ATTACH, Verb.MANAGE
+        if self.verb is Verb.GROW or (self.verb in risky and args.force):
             args = args._replace(accept_risk=(args.array,))  # The models expect these losses.
         try:
             with Client(

@@ -6,9 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.config.clusterips import parse_cluster_file
 from mdcluster.config.errors import SettingsError
 from mdcluster.config.keystore import keygen
 from mdcluster.config.settings import parse_settings
+from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.ids import CommitVersion
 from mdcluster.daemon import access
@@ -17,8 +19,10 @@ from mdcluster.daemon.checks import host
 from mdcluster.daemon.checks.open_ports import open_exports
 from mdcluster.daemon.secret_files import agent_secrets
 from mdcluster.daemon.service import Service
+from mdcluster.errors import RequestError
 from mdcluster.runtime.journal.store import EntryRecord, Store
 from tests.support import largest_array
+from tests.unit.requests.kit import request_builder
 
 REMOTE = "192.0.2.1 a\n192.0.2.2 b\n"
 LOCAL = "127.0.0.1 a\n"
@@ -203,3 +207,12 @@ def test_exports_that_would_not_start_are_found(
     (tmp_path / "tls").chmod(directory_mode)
     found = [x.text for x in open_exports(parse_settings("[network]\nprivate = ['192.0.2.9']"))]
     assert [cure in text for text in found] == [True, True] if cure else not found
+
+
+@pytest.mark.parametrize("verb", [Verb.CREATE, Verb.ADOPT])
+async def test_a_node_that_runs_on_without_keys_takes_no_new_array(verb):
+    settings = parse_settings("")
+    assert access.new_array_refusal(settings, parse_cluster_file(LOCAL)) is None
+    unsafe = access.new_array_refusal(settings, parse_cluster_file(REMOTE))
+    with pytest.raises(RequestError, match=r"no new array is safe here.*mdclusterd --keygen"):
+        await request_builder(None, None, unsafe=unsafe).build_changes(verb, None)

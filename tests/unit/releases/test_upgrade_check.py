@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster import upgrade_check
+from mdcluster import hostfiles, upgrade_check
 from mdcluster.config.identity import StateLock
 from mdcluster.config.settings import Paths
 from mdcluster.control.checkup import Topic, errors
@@ -125,3 +125,21 @@ def test_make_install_asks_before_it_changes_anything(tmp_path, installed, is_re
     assert upgrade_check.__name__ in first_on_host
     done = subprocess.run(["sh", "-c", first_on_host], check=False, **options)
     assert (done.returncode, "cannot upgrade" in done.stderr) == (is_refused, is_refused)
+
+
+@pytest.mark.parametrize(("running", "code"), [("0.9.0", 1), (VERSION, 0), (None, 0)])
+def test_a_wheels_host_files_wait_for_the_cures(
+    tmp_path, state, monkeypatch, capsys, running, code
+):
+    (tmp_path / "clusterips").write_text("192.0.2.1 a\n192.0.2.2 b\n")
+    status = {"version": running, "node": "a", "feature_level": FLOOR} if running else {}
+    monkeypatch.setattr(upgrade_check, "daemon_status", lambda _: status)
+    monkeypatch.setattr(upgrade_check, "SETTINGS_FILE", tmp_path / "settings")
+    monkeypatch.setattr(upgrade_check, "CLUSTER_FILE", tmp_path / "clusterips")
+    monkeypatch.setattr(dangers, "CHECKS", dangers.CHECKS[:1])
+    monkeypatch.setattr(hostfiles, "install", lambda *_: ["installed"])
+    monkeypatch.setattr("os.umask", lambda _: 0)
+    monkeypatch.setattr(sys, "argv", ["hostfiles", "install"])
+    assert hostfiles.main() == code
+    out, err = capsys.readouterr()
+    assert ("installed" in out, "mdclusterd --keygen" in err) == (code == 0, code == 1)

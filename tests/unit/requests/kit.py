@@ -74,7 +74,7 @@ def spectator() -> Incarnation:
     return Incarnation(NodeId(str(UUID(int=0x999))), str(UUID(int=0x998)))
 
 
-def request_builder(devices, view, release_refusal=None, **clock) -> RequestBuilder:
+def request_builder(devices, view, release_refusal=None, unsafe=None, **clock) -> RequestBuilder:
     """Return a builder with the default settings, on a node that finds no forks."""
     detector = SimpleNamespace(why_not_use=AsyncMock(return_value=None))
     return RequestBuilder(
@@ -84,5 +84,6 @@ def request_builder(devices, view, release_refusal=None, **clock) -> RequestBuil
         detector=detector,
         sites=SiteSettings,
         release_refusal=AsyncMock(return_value=release_refusal),
+        new_array_refusal=lambda: unsafe,
         **clock,
     )

@@ -14,9 +14,11 @@ from mdcluster.control.verbs import (
     ReleaseArgs,
     Verb,
 )
+from mdcluster.core.model.changes import FailMember
 from mdcluster.core.model.reasons import Code
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.errors import RequestError
+from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.tools.cli import grammar
 from mdcluster.tools.commands.grow import grow_args
 from tests.unit.members import kit as disks
@@ -27,6 +29,7 @@ def builder_for(state, *scans):
     by_path = {seen.path: seen for seen in scans}
     devices = SimpleNamespace(
         look=AsyncMock(side_effect=lambda paths: {x: by_path[x] for x in paths if x in by_path}),
+        with_history=AsyncMock(side_effect=dict),
         present=AsyncMock(return_value={}),
         paths={},
         former_paths={},
@@ -74,6 +77,21 @@ async def test_erasing_the_only_copy_in_sight_needs_the_name_of_its_array(tmp_pa
         builder, Verb.ERASE, EraseArgs("p", paths[0]), state.name
     )
     assert erase.change.path == paths[0]
+
+
+@pytest.mark.parametrize("verb", [Verb.ADD, Verb.ATTACH])
+async def test_overwriting_newer_data_needs_the_name_of_its_array(tmp_path, verb):
+    """The array was adopted from its failed member, and the good one returns."""
+    host, paths = disks.Host(tmp_path), [disks.image(tmp_path, name) for name in "ab"]
+    state = await host.create(disks.create_request(*paths, clean=True))
+    failure = FailMember(state.uuid, state.members[1].device, "EIO")
+    failed = apply_change(state, failure, others=())
+    await host.write_superblocks(disks.entry(failed, 4))
+    adopted = replace(state, members=state.members[1:])
+    builder = builder_for(adopted, scan_device(paths[0]))
+    args = ManageArgs("p", state.name, (MemberStep(verb, paths[0]),), force=True)
+    (add,) = await changes_once_accepted(builder, Verb.MANAGE, args, state.name)
+    assert add.change.member.path == paths[0]
 
 
 def test_the_option_can_be_repeated():
