@@ -271,7 +271,7 @@ class GrowArgs(NamedTuple):
     force: bool = False
     bitmap: str | None = None  # "internal" or "none"; cannot be combined with another change
     bitmap_chunk_sectors: int | None = None  # Given alone, it recreates the existing bitmap.
-    accept_risk: tuple[str, ...] = ()  # the array, to shrink it or to raise its block size
+    accept_risk: tuple[str, ...] = ()  # the array, to shrink it or to add a risky disk
     protected_cache: tuple[str, ...] = ()  # the devices whose write cache survives a power cut
 
 
@@ -280,7 +280,7 @@ class MemberArgs(NamedTuple):
     array: str
     device: str
     force: bool = False
-    accept_risk: tuple[str, ...] = ()  # the array, to raise its block size
+    accept_risk: tuple[str, ...] = ()  # the array, for larger blocks or a disk with newer data
 
 
 class ReplaceArgs(NamedTuple):
@@ -308,7 +308,7 @@ class ManageArgs(NamedTuple):
     force: bool = False
     write_mostly: tuple[str, ...] = ()  # added or re-added devices to mark write-mostly
     readwrite: tuple[str, ...] = ()  # re-added devices whose write-mostly flag is cleared
-    accept_risk: tuple[str, ...] = ()  # the array, to raise its block size
+    accept_risk: tuple[str, ...] = ()  # the array, for larger blocks or a disk with newer data
     protected_cache: tuple[str, ...] = ()  # the devices whose write cache survives a power cut
     volatile_cache: tuple[str, ...] = ()  # the members for which that declaration is withdrawn
 

@@ -93,7 +93,7 @@ def test_a_disk_with_4_kib_sectors_joins_and_becomes_the_last_copy(cluster):
     node.run(f"echo write through >/sys/block/{disk.removeprefix('/dev/')}/queue/write_cache")
     node.run("mdcadm /dev/md/data --fail /dev/mapper/d2 --remove /dev/mapper/d2")
     assert "--force" in node.run(f"mdcadm /dev/md/data --add {disk}", check=False).err
-    node.run(f"mdcadm /dev/md/data --add --force {disk}", timeout_s=TIMEOUT_S)
+    node.run(f"mdcadm /dev/md/data --add --force --accept-risk=data {disk}", timeout_s=TIMEOUT_S)
     cluster.until(lambda: [*cluster.members().values()] == ["in_sync"] * 2, "it is in sync")
     node.run("mdcadm /dev/md/data --fail /dev/mapper/d1")
     node.run("dd if=/dev/urandom of=/dev/md/data bs=4k count=1 oflag=direct")

@@ -432,8 +432,9 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "md/thin/blank:BlankFinder.narrow": Fault(
         "The storage reports data as unmapped. Its maps are no longer trusted."),
     "members/claims:_overwrite_warning": Requested(
-        "--add and --create overwrite a disk that they name, once confirmed.",
-        "unit/members/test_members.py::test_a_disk_with_newer_data_needs_force", count=3),
+        "--add and --create overwrite a disk that they name. Newer data needs --accept-risk.",
+        "unit/requests/test_acceptance.py::"
+        "test_overwriting_newer_data_needs_the_name_of_its_array"),
     "members/claims:why_not_claim": Relayed("It collects `_overwrite_warning` into one refusal."),
     "members/discovery/path_cache:load_path_cache": Harmless("The members are found by a scan."),
     "members/discovery/registry:DeviceRegistry._write_path_cache": Harmless(
@@ -456,7 +457,7 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "requests/import_clone:import_clone": Relayed(
         "It passes on the risks that were confirmed.", count=2),
     "requests/requests:RequestBuilder._adopt": Requested(
-        "--adopt starts from the half re-added disk that it names, as no better one is given.",
+        "--adopt starts from the half re-added disk that it names, and protects the better one.",
         "cluster/test_surviving_copies.py::test_adopting_a_half_re_added_member_warns"),
     "requests/requests:RequestBuilder._manage": Relayed(
         "It collects the steps' confirmations into one refusal."),
@@ -576,7 +577,7 @@ SETTINGS: dict[str, Verdict] = {
     "policy.auto_re_add policy.re_add_after_site_loss policy.re_add_delay_ms": Harmless(
         "An automatic re-add has the checks of --re-add."),
     "policy.feature_level_max": Harmless(
-        "It postpones new features, so that the previous release can return."),
+        "It postpones new features. The nodes still report their hazards."),
     "resync.speed_max_kib resync.window_min_kib resync.window_max_kib": Harmless(
         "They set the pace of syncs."),
     "resync.skip_crash_repair": Overridden(
@@ -609,8 +610,7 @@ SETTINGS: dict[str, Verdict] = {
     "fence.agent.settle_ms": Declared(
         "A short wait states that the storage drops a dead host's commands."),
     "fence.agent.verify": Declared("false states that the agent's exit code proves the power-off."),
-    "fence.agent.power_on_first": Declared(
-        "false states that the agent destroys a suspended machine's memory."),
+    "fence.agent.power_on_first": Prevented("A virtual machine is switched on first anyway."),
     "quorum.disk quorum.etcd_prefix quorum.etcd_timeout_ms": Prevented(
         "A witness votes only while the nodes see the writer's heartbeats on it."),
     "quorum.last_man_standing": Harmless(
@@ -640,4 +640,25 @@ SETTINGS: dict[str, Verdict] = {
         "They only choose among the nodes that may be the writer."),
 }
 """The verdict on any value of these settings, whose keys are separated by spaces."""
+
+RISKS: dict[str, Fault | Declared] = {
+    "The storage misbehaves": Fault("The storage breaks its protocol, or damages data."),
+    "A fenced host can still write": Fault(
+        "A host must fail, and the hypervisor, kernel or storage must then undo its fence."),
+    "md drops a member, and the host then dies": Fault(
+        "A disk must fail in a way that no gate holds, and the host must die within a second."),
+    "A sector goes bad while another host writes it": Fault(
+        "A sector must fail while another host writes it. The daemon then compares the copies."),
+    "The storage is reset, and then loses power": Fault("Both must happen within 20 s."),
+    "Something is restored from a snapshot": Declared(
+        "Putting an old copy in place of a disk or a node states that it is current."),
+    "An override is wrong": Declared("Each one is the administrator's word."),
+    "Another program writes to a member": Fault("Only root on some host can do that."),
+    "Somebody reaches the cluster's port": Fault("Beyond a flood, that needs a stolen key."),
+    "Hosts use a shared array without a lock manager": Declared(
+        "A shared array states that its software keeps the hosts apart, as on any shared disk."),
+    "You give an exclusive array a second owner": Declared(
+        "--migrate states that the administrator keeps the two hosts apart."),
+}
+"""The verdict on each risk that the manual names, by its heading in RISKS.md."""
 # fmt: on

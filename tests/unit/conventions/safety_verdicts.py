@@ -32,7 +32,7 @@ class Fault(Verdict):
 
 
 class Declared(Verdict):
-    """The default is safe, and another value is the administrator's word about the hardware."""
+    """The default is safe, and another choice is the administrator's word about the hosts."""
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from mdcluster.config.clusterips import NodeLine
 from mdcluster.config.flat_settings import flatten_settings
 from mdcluster.config.settings import parse_settings
 from mdcluster.tools.cli.table import OPTIONS
-from tests.unit.conventions.safety_table import SETTINGS, WARNINGS
+from tests.unit.conventions.safety_table import RISKS, SETTINGS, WARNINGS
 from tests.unit.conventions.safety_verdicts import Declared, Overridden, Refused
 from tests.unit.conventions.warning_sites import ROOT, read_sources, warning_sites
 
@@ -32,6 +32,10 @@ def test_each_warning_has_a_verdict():
 
 def test_each_setting_has_one_verdict():
     assert sorted(key for keys in SETTINGS for key in keys.split()) == sorted(setting_keys())
+
+
+def test_each_risk_in_the_manual_has_a_verdict():
+    assert re.findall("(?m)^### (.*)", (ROOT / "docs/reference/RISKS.md").read_text()) == [*RISKS]
 
 
 def test_each_refusal_has_a_test():
