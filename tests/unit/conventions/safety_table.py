@@ -252,6 +252,7 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "failover/host/prober:Prober.probe": Harmless("One test of the file system is left out."),
     "failover/model/mount_warnings:mount_warnings": Harmless(
         "The hidden files stay on the host's own disk."),
+    "failover/parts/units:Units._rearm": Harmless("The unit is started again in place."),
     "failover/parts/users:OtherUsers._signal": Harmless(
         "A stop ends the array's other users, whose synced data stays."),
     "failover/parts/users:OtherUsers.stop": Harmless(
