@@ -80,6 +80,7 @@ class Env:
         self.timers = Timers()
         self.jitter = Jitter(config.seed)
         self._effects: list[Effect] = []
+        self._last_local_op = 0
 
     def emit(self, *effects: Effect) -> None:
         self._effects.extend(effects)
@@ -89,6 +90,11 @@ class Env:
 
     def notify(self, kind: str, **facts: str | int) -> None:
         self._effects.append(Notify(kind, tuple(facts.items())))
+
+    def new_local_op(self) -> int:
+        """Return an ID for a request of this node's own. It is negative, unlike those of rounds."""
+        self._last_local_op -= 1
+        return self._last_local_op
 
     def set_timer_in(self, key: TimerKey, delay_ms: int) -> None:
         self.timers.set(key, self.now_ms + delay_ms)

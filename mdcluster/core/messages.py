@@ -269,6 +269,7 @@ class ApplyAck:
     version: CommitVersion
     problem: Text  # why the sender cannot apply the entry, or ''
     in_progress: CommitVersion = ZERO_VERSION  # the version that is still being applied
+    disk_error: Text = added("", since=10, optional=True)  # of a member that holds up that version
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,9 +18,10 @@ from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
-from mdcluster.core.local import departures, proposer, read_lease, replica, responder
+from mdcluster.core.local import departures, disk_waits, proposer, read_lease, replica, responder
 from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import DAEMON_STOPPING, NO_VOTER, Departures, Rejoin
+from mdcluster.core.local.disk_waits import DiskWaits
 from mdcluster.core.local.old_copy_guard import OldCopyGuard
 from mdcluster.core.local.proposer import PROPOSALS_MAX, Proposer
 from mdcluster.core.local.read_lease import ReadLeases
@@ -152,6 +153,14 @@ class Node:
             has_services=self.has_services,
             leave_records=self._stored_leave_records,
         )
+        self.disk_waits = DiskWaits(
+            env,
+            self.replica,
+            self.departures,
+            self.proposer,
+            self.known_writer,
+            lambda: self.stable_state.term,
+        )
         self._services = LocalServices(
             env,
             self.stable_state,
@@ -266,6 +275,7 @@ class Node:
             responder.TIMER: lambda k: self.responder.on_timer(int(k[1])),
             proposer.TIMER: lambda k: self.proposer.on_timer(k[1]),
             "apply": lambda k: self.replica.retry_apply(k[1]),
+            disk_waits.TIMER: lambda k: self.disk_waits.on_timer(ArrayId(k[1])),
             upgrade.TIMER: lambda _: self.upgrade.send_profile(),
             departures.FAILURE_RETRY_TIMER: self.on_failure_retry_timer,
             departures.DEPARTURE_RETRY_TIMER: self.on_departure_retry_timer,
@@ -418,6 +428,7 @@ class Node:
 
     def _on_probed(self, ev: events.Probed) -> None:
         self.responder.on_probed(ev)
+        self.disk_waits.on_probed(ev)
         self._tie_break.survey.on_probed(ev)
 
     def _on_late_round_reply(
@@ -546,6 +557,7 @@ class Node:
         if is_new and isinstance(entry.state, ArrayState):
             self.departures.honour_leave_record(entry.state)
         self.read_leases.on_apply(sender.node, msg)
+        self.disk_waits.on_apply(msg)
 
     def on_applied(self, ev: events.Applied) -> None:
         self.replica.on_applied(ev)
@@ -564,7 +576,15 @@ class Node:
             self._apply_retry_ms.pop(ev.key, None)
         writer = self.known_writer()
         if writer is not None:
-            self.replica.send_apply_ack(writer, ev.key, self.stable_state.term, ev.problem)
+            # Even a failed apply has closed the gates of the members that the commit drops.
+            is_isolated = ev.problem and self.config.path_retry_ms is not None
+            self.replica.send_apply_ack(
+                writer,
+                ev.key,
+                self.stable_state.term,
+                ev.problem,
+                under_way=ev.version if is_isolated else ZERO_VERSION,
+            )
 
     def _on_applied_here(self, entry: Entry) -> None:
         if entry.key == CLUSTER_KEY:
@@ -576,6 +596,7 @@ class Node:
                 # A node without a vote must not write.
                 self.departures.leave_all(NO_VOTER, rejoin=Rejoin.WITH_VOTE)
         elif isinstance(entry.state, ArrayState):
+            self.disk_waits.on_applied(entry.state.uuid)
             self.departures.state_applied(entry.state)
             self.read_leases.on_applied(entry)
             if self.config.spectator and self.replica.runs(entry.state):

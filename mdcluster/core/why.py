@@ -11,6 +11,7 @@ from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local.departures import Departures
+from mdcluster.core.local.disk_waits import DiskWaits
 from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
@@ -37,6 +38,7 @@ class NodeComponents(Protocol):
     suspensions: Suspensions
     replica: Replica
     departures: Departures
+    disk_waits: DiskWaits
     read_leases: ReadLeases
     witness: WitnessVoter
     waiver: DeadPeerWaiver
@@ -51,7 +53,7 @@ class NodeComponents(Protocol):
 
 def waits(node: NodeComponents) -> list[Wait]:
     out = node.term.waiting() if node.term else []
-    out += [*node.departures.waiting(), *node.liveness.waiting()]
+    out += [*node.departures.waiting(), *node.disk_waits.waiting(), *node.liveness.waiting()]
     writer, me = node.known_writer(), (node.env.name,)
     by = () if writer is None else (node.env.name_of(writer),)
     if why := node.io_lease.reboot_reason:

@@ -3,6 +3,7 @@
 A path error closes the member's error gate, which then holds all its I/O below md: writes stay in
 flight, and reads do not return. Only a running daemon probes, retries, reports and releases I/O.
 
+An apply that writes the bitmap or drains the writes needs the gates of all members in use.
 Without an I/O lease, all error gates are closed. A reservation conflict passes through to md.
 A sync's copies bypass the gates. Other errors that pass, and `no_path = "fail"`, are not modelled.
 """
@@ -10,7 +11,7 @@ A sync's copies bypass the gates. Other errors that pass, and `no_path = "fail"`
 from collections import defaultdict
 
 from mdcluster.core.effects import Apply, UnblockMembers
-from mdcluster.core.events import MemberFailed, Preempted
+from mdcluster.core.events import Applied, MemberFailed, Preempted
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.rules.copies.verdicts import Unreachable
@@ -30,6 +31,7 @@ from tests.sim.mdmodel import MdArray
 from tests.sim.shell import ArrayShell
 
 TICK_US = int(PROBE_INTERVAL_S * 1_000_000)
+APPLY_POLL_US = 30_000
 
 
 class GatedArray(MdArray):
@@ -40,6 +42,7 @@ class GatedArray(MdArray):
         self.parked = []  # waiting writes: (write, target member, member whose error gate holds it)
         self._probing = set()
         self._read_held = False
+        self.holding_apply = set()  # the members whose error gates hold an apply's own I/O
 
     def _has_path(self, leg):
         return leg.disk.is_readable_by(self.host.index) and leg.disk.is_writable_by(self.host.index)
@@ -192,6 +195,30 @@ class GatedArray(MdArray):
         in_use = {member.device for member in state.writable}
         return [leg for leg in self.members if leg.device not in in_use]
 
+    def needs_io_to_apply(self, state):
+        """Whether md must write its bitmap or drain its writes to reach `state`."""
+        old, legs = self.state, {leg.device for leg in self.members if not leg.faulty}
+        returns = any(m.bitmap_covered and m.device not in legs for m in state.writable)
+        if returns and not all(self._has_path(leg) for leg in self.members if not leg.faulty):
+            return False  # The driver reads the bitmaps past the gates first, and fails.
+        in_use = {(leg.device, leg.in_sync) for leg in self.members if not leg.faulty}
+        wanted = {(m.device, m in state.in_sync) for m in state.writable if m.role >= 0}
+        shapes = {(x.raid_disks, x.used_sectors, x.writes_bitmap) for x in (old, state)}
+        return self.host.incarnation in state.running and (len(shapes) > 1 or bool(wanted - in_use))
+
+    def gates_hold_apply(self):
+        used = (leg for leg in self.members if not leg.faulty)
+        self.holding_apply = {leg for leg in used if self._gate_holds_request(leg)}
+        return bool(self.holding_apply)
+
+    def refuses_to_attach(self, state):
+        """Since Linux 6.7, md drains all writes to attach a disk, and blocked writes never do."""
+        known = {member.device for member in self.state.members}
+        is_new = any(member.device not in known for member in state.writable)
+        awaited = {m.device for m in self.state.members if m not in self.state.writable}
+        is_blocked = any(leg.blocked and leg.device in awaited for leg in self.members)
+        return is_new and is_blocked and not self.host.world.quirks.serial_suspend
+
     def committed(self, state):
         dropped, now_ms = self.dropped_by(state), self.host.clock_ms()
         for leg in self.members:
@@ -256,6 +283,11 @@ class GatedShell(ArrayShell):
             and self._members_blocking_apply(array, effect)
         ):
             self._stuck[array.uuid] = effect
+        elif array and array.needs_io_to_apply(effect.entry.state) and array.gates_hold_apply():
+            self.world.event_counts["applies held at a gate"] += 1
+            self.host.later(APPLY_POLL_US, self._apply, effect)
+        elif array and array.refuses_to_attach(effect.entry.state):
+            self.done(effect, Applied(effect.entry.key, effect.entry.version, "failure pending"))
         else:
             super()._apply(effect)
 
@@ -267,7 +299,7 @@ class GatedShell(ArrayShell):
     def _fail_early(self, effect):
         """Release error gates early, and retry the stuck `Apply`, which may predate the failure."""
         array = self.md(effect.array)
-        holding = {leg for _, _, leg in array.parked} if array else ()
+        holding = {leg for _, _, leg in array.parked} | array.holding_apply if array else ()
         for leg in [x for x in array.members if x in holding] if holding else ():
             gate = array.gates[leg]
             due = (

@@ -551,6 +551,8 @@ class MdArray:
             disk = find(member.device)
             if disk is None:
                 return f"member {member.device} is not to be found here"
+            if member.bitmap_covered and (source := self._unreadable_bitmap(find)):
+                return f"the bitmap on {source} cannot be read"
             leg = self.attach(member, disk)
         elif leg.faulty:
             return f"member {member.device} is still blocked"
@@ -558,6 +560,12 @@ class MdArray:
         leg.role, leg.by_bitmap = member.role, member.bitmap_covered
         leg.disk.role = member.role
         return ""
+
+    def _unreadable_bitmap(self, find: Callable[[DeviceId], Disk | None]) -> DeviceId | None:
+        """The kernel driver compares a returning member's bitmap with those of all others."""
+        if not (self.host.world.quirks.kernel_md and self.started):
+            return None
+        return next((x.device for x in self.members if not (x.faulty or find(x.device))), None)
 
     # --- the write-intent bitmap ----------------------------------------------------------
 

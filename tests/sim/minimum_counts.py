@@ -58,6 +58,7 @@ EVENT_MINIMUMS = {
     "outages, long": 0.008,
     "outages, crossed": 0.015,
     "gates retried": 0.1,
+    "applies struck": 0.008,
     "mismatches listed": 0.01,
     "requests resumed": 0.01,
     "first copies overruled": 0.001,

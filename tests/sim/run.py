@@ -25,6 +25,7 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
 from tests.sim import (
+    apply_worlds,
     failover,
     gate_worlds,
     held_levels,
@@ -71,7 +72,8 @@ def hold_of(seed):
         return held_levels.draw(seed, may_restart=False)
     if has_failovers(seed):
         return failover.hold_of(seed)
-    return held_levels.draw(seed, may_restart=seed % shutdown_worlds.SEED_MODULUS != 0)
+    is_scripted = any(seed % x.SEED_MODULUS == 0 for x in (shutdown_worlds, apply_worlds))
+    return held_levels.draw(seed, may_restart=not is_scripted)
 
 
 def config_without_hold(seed):
@@ -87,6 +89,8 @@ def config_without_hold(seed):
         return migration.guest_config(seed) or failover.failover_config(seed)
     if seed % shutdown_worlds.SEED_MODULUS == 0:
         return shutdown_worlds.shutdown_config()
+    if seed % apply_worlds.SEED_MODULUS == 0:
+        return apply_worlds.apply_config(seed)
     return random_config(seed)
 
 

@@ -90,6 +90,7 @@ class ArrayShell(SyncSteps):
         self.stop_rounds: dict[int, ArrayId] = {}
         self.torn_if_crashed: dict[str, list[Disk]] = {}
         self.leave_counts: Counter[ArrayId] = Counter()  # how often this host has left each array
+        self.newest_applies: dict[str, CommitVersion] = {}
         self.daemon_exited = False
         entries = host.store.entries.values()
         states = [entry.state for entry in entries if isinstance(entry.state, ArrayState)]
@@ -145,6 +146,8 @@ class ArrayShell(SyncSteps):
             return
         if isinstance(effect, PrepareDevices):
             self._note_round(effect)
+        if isinstance(effect, Apply):
+            self.newest_applies[effect.entry.key] = effect.entry.version
         if isinstance(effect, SetSuspendedRange | LimitSync):
             self._put(effect.array, lambda: self._move_to_own_queue(effect))
         else:
@@ -164,7 +167,13 @@ class ArrayShell(SyncSteps):
             self.host.later(self.world.rng.randrange(50, 1500), self.queues[key].popleft())
 
     def _start(self, effect: Effect) -> None:
-        self.handlers[type(effect)](effect)
+        if (
+            isinstance(effect, Apply)
+            and effect.entry.version < self.newest_applies[effect.entry.key]
+        ):
+            self.done(effect, None)
+        else:
+            self.handlers[type(effect)](effect)
 
     def _move_to_own_queue(self, effect: SetSuspendedRange | LimitSync) -> None:
         """Move the effect to its own queue, so that the array's later effects need not wait."""
@@ -596,7 +605,7 @@ class ArrayShell(SyncSteps):
         array = self.md(effect.array)
         if array is not None and array.waits_for_failed_write:
             # The driver retries while md is jammed, because more writes may still fail.
-            array.unblock_early(tuple(x for x in effect.devices if x in array.readable()))
+            array.unblock_early(effect.devices)
             self.host.later(1000, self._unblock, effect)
             return
         if array is not None:

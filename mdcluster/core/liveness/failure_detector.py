@@ -11,7 +11,8 @@ the request, and a node without one suspends all writes (`io_lease.py`). So the 
 request that could be granted (`last_request_ms`) bounds how long the node may write, and providers
 count from there. Two rules keep that bound valid:
 
-* An incarnation that is marked for fencing gets no more leases, although it answers heartbeats.
+* An incarnation that is marked for fencing gets no leases, although it answers heartbeats. If no
+  provider can fence it, the mark is lifted for a while, since its apply may need the lease.
 * A provider's confirmation is void if a newer request arrived in the meantime.
 
 A node must not resume writing while a fence can still hit it:
@@ -111,6 +112,7 @@ class FailureDetector:
         self.fencing: dict[Incarnation, str] = {}
         self.fenced: dict[Incarnation, str] = {}  # how each was fenced; lasts only for this term
         self._marked_for_fencing: dict[Incarnation, int] = {}  # `last_request_ms` when marked
+        self.reprieved_ms: dict[Incarnation, int] = {}  # when a failed fence last lifted the mark
         self._locked_out: set[Incarnation] = set()  # preempted, but with writes that may still land
 
     # --- connections ---------------------------------------------------------------------
@@ -381,6 +383,12 @@ class FailureDetector:
         self._marked_for_fencing.setdefault(incarnation, self.last_request_ms(incarnation))
         self.evict(incarnation)
 
+    def can_spare(self, incarnation: Incarnation) -> bool:
+        """Return whether this writer keeps its quorum if it fences `incarnation` too."""
+        doomed = (x for x in (incarnation, *self.fencing, *self.fenced) if not self.is_replaced(x))
+        targets = (*doomed, *self._connections.fence_actions)
+        return self._election.keeps_lease_without({x.node for x in targets})
+
     def is_marked_for_fencing(self, incarnation: Incarnation) -> bool:
         """Return whether `incarnation` was evicted for missing commits, which it still lacks."""
         return incarnation in self._marked_for_fencing
@@ -511,6 +519,9 @@ class FailureDetector:
 
     def on_fence_pending(self, ev: FencePending) -> None:
         self._connections.on_fence_ended(ev)
+        if self._has_fence_of_live_node_failed(ev):
+            self.unmark_for_fencing(ev.incarnation)
+            self.reprieved_ms[ev.incarnation] = self._env.now_ms
         if ev.incarnation in self.fencing:
             self.fencing[ev.incarnation] = ev.why
             if ev.locked_out:
@@ -518,6 +529,19 @@ class FailureDetector:
             longest_ms = self._env.timing.retry_max_ms
             retry_ms = min(ev.retry_ms or longest_ms, longest_ms)
             self.retry_fence_in(ev.incarnation, retry_ms)
+
+    def _has_fence_of_live_node_failed(self, ev: FencePending) -> bool:
+        """Return whether the node still answers, and no provider has hit it or will end it."""
+        incarnation = ev.incarnation
+        return (
+            self.is_marked_for_fencing(incarnation)
+            and not self._env.timing.watchdog_ms
+            and not (ev.retry_ms or ev.stopped or ev.unreachable or ev.locked_out)
+            and not (self._fence_delay_left_ms(incarnation) or incarnation in self._locked_out)
+            and self.is_connected(incarnation)
+            and self._env.now_ms - self._last_heard_ms(incarnation.node)
+            <= self._env.timing.suspect_ms
+        )
 
     def on_fence_timer(self, incarnation: Incarnation) -> None:
         if incarnation in self.fencing:

@@ -76,6 +76,9 @@ class Proposer:
         proposal = f"{self._env.me.boot_id}:{self._start_number}:{self._proposal_count}"
         self._add(proposal, PendingProposal((change,), False, self._env.now_ms, outcome))
 
+    def has_pending(self, matches: Callable[[Change], bool]) -> bool:
+        return any(matches(p.changes[-1]) for p in self.pending.values() if not p.dry_run)
+
     def renew(self, matches: Callable[[Change], bool]) -> None:
         """Give the daemon's matching proposals new IDs, so that no earlier answer settles them."""
         for proposal, pending in list(self.pending.items()):

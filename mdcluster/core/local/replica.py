@@ -241,6 +241,9 @@ class Replica:
     def is_applying(self, key: str) -> bool:
         return key in self._applying
 
+    def entry_being_applied(self, key: str) -> Entry | None:
+        return self._applying.get(key)
+
     def apply_again(self, entry: Entry) -> None:
         self._applying[entry.key] = entry
         self._begin_apply(entry)

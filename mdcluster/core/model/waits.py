@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
+DISK_WAIT_END = "the disk answers, or is set faulty"
+
 
 class WaitCause(StrEnum):
     """The kind of a wait. Programs should use this value instead of parsing the text."""

@@ -26,7 +26,7 @@ Two more rules ensure progress:
   missed the candidate's admission, and without a writer that voter would never learn of it.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from enum import StrEnum
 
 from mdcluster.core.effects import CloseWriteGate, OpenWriteGate
@@ -517,6 +517,12 @@ class Election:
                 self._quorum_heartbeat_cache = (cluster, at_ms) if cluster.uuid else None
                 return at_ms
         return None
+
+    def keeps_lease_without(self, nodes: Container[NodeId]) -> bool:
+        """Return whether the others who have lately acknowledged a heartbeat are a quorum."""
+        since_ms = self._env.now_ms - self._env.timing.lease_usable_ms
+        others = (x for x, at_ms in self._acked_ms.items() if at_ms > since_ms and x not in nodes)
+        return is_quorum(self._stable_state.cluster, (self._env.me.node, *others), self._env.names)
 
     @property
     def has_lease(self) -> bool:

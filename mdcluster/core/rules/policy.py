@@ -21,6 +21,8 @@ class Policy(Flag):
     """All nodes test the member before validation, since the fault may be the reporter's own."""
     WAITS_FOR_APPLY = auto()
     """The change waits until every node has applied the array's earlier commits."""
+    WAITS_FOR_UNBLOCK = auto()
+    """The change waits for earlier commits that block writes, since md drains them to apply it."""
     WAITS_FOR_GROW = auto()
     """The change waits until a resize or a new bitmap has reached every node."""
     CHANGES_VOTERS = auto()
@@ -71,8 +73,8 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.SetPaused: _pause_policy,
     changes.FailMember: _fail_policy,
     changes.RemoveMember: Policy.NONE,
-    changes.AddMember: Policy.NONE,
-    changes.ReAddMember: Policy.CAUSES_SYNC,
+    changes.AddMember: Policy.WAITS_FOR_UNBLOCK,
+    changes.ReAddMember: Policy.CAUSES_SYNC | Policy.WAITS_FOR_UNBLOCK,
     changes.ReplaceMember: Policy.CAUSES_SYNC,
     changes.AddRunningNode: Policy.NONE,
     changes.RemoveRunningNode: Policy.ALLOWED_IF_RELEASED,

@@ -16,7 +16,6 @@ from mdcluster.core.model.ids import DeviceId
 class StorageSurvey:
     def __init__(self, env: Env) -> None:
         self._env = env
-        self._last_op = 0  # These IDs are negative, so that they differ from those of rounds.
         self._pending: dict[int, tuple[DeviceId, int]] = {}  # each probe's member and start
         self._answers: dict[DeviceId, bool | None] = {}  # None until the first probe has ended
         self._probed_ms: int | None = None
@@ -33,9 +32,9 @@ class StorageSurvey:
             for device in (member.device for member in state.in_sync):
                 self._answers[device] = earlier.get(device)
                 if device not in busy:
-                    self._last_op -= 1
-                    self._pending[self._last_op] = device, now_ms
-                    self._env.emit(ProbeMember(self._last_op, state.uuid, device))
+                    op = self._env.new_local_op()
+                    self._pending[op] = device, now_ms
+                    self._env.emit(ProbeMember(op, state.uuid, device))
 
     def on_probed(self, ev: Probed) -> None:
         device, _ = self._pending.pop(ev.op, (None, 0))

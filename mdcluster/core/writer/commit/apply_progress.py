@@ -4,6 +4,7 @@
   node is fenced for a commit that no node can apply (docs/adr/fencing.md).
 * A progress report restarts a node's deadline, because a dying disk can block md for minutes on all
   nodes at once. A daemon restart also restarts the deadline.
+* A node that waits for a disk restarts its deadline without limit (`local/disk_waits.py`).
 * A late node that still answers is fenced only if it delays writes, a sync or further commits.
 """
 
@@ -15,7 +16,7 @@ from mdcluster.core.messages import ApplyAck, PeerProgress
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ZERO_VERSION, Incarnation, NodeId
-from mdcluster.core.model.waits import Wait, WaitCause
+from mdcluster.core.model.waits import DISK_WAIT_END, Wait, WaitCause
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.writer.commit.pipeline import (
     UNAPPLIED_COMMITS_MAX,
@@ -25,7 +26,7 @@ from mdcluster.core.writer.commit.pipeline import (
 )
 
 DEADLINE_EXTENSION_MAX_MS = 600_000
-"""Longest extension of a node's deadline to apply a commit. Drivers give up before this."""
+"""Longest extension of a node's deadline to apply a commit while all members answer its probes."""
 
 
 class ApplyProgress:
@@ -35,6 +36,9 @@ class ApplyProgress:
         self._restarted_ms: dict[Incarnation, int] = {}
 
     def on_apply_ack(self, pipeline: Pipeline, sender: Incarnation, msg: ApplyAck) -> None:
+        if msg.disk_error:
+            pipeline.disk_waits[sender] = self._env.now_ms, msg.disk_error
+            pipeline.apply_errors.pop(sender, None)
         if msg.version > pipeline.applied_by.get(sender, ZERO_VERSION):
             pipeline.applied_by[sender] = msg.version
             running_nodes = _running_nodes(pipeline)
@@ -45,6 +49,8 @@ class ApplyProgress:
                     commit.first_applied_ms = self._env.now_ms
         if pipeline.committed is not None and pipeline.committed.version == msg.version:
             pipeline.stored_by.add(sender.node)
+        if msg.in_progress != ZERO_VERSION and (msg.problem or msg.disk_error):
+            pipeline.applying_versions[sender] = msg.in_progress
         if msg.problem:
             pipeline.apply_errors[sender] = msg.problem
         elif msg.in_progress == ZERO_VERSION:
@@ -108,7 +114,13 @@ class ApplyProgress:
         first_ms = pipeline.unapplied[0].first_applied_ms
         if first_ms is None:
             return False
-        now_ms, since_ms = self._env.now_ms, max(first_ms, self._restarted_ms.get(incarnation, 0))
+        now_ms = self._env.now_ms
+        since_ms = max(
+            first_ms,
+            self._restarted_ms.get(incarnation, 0),
+            self._detector.reprieved_ms.get(incarnation, 0),
+            pipeline.disk_waits.get(incarnation, (0, ""))[0],
+        )
         heard_ms = min(
             pipeline.progress_reported_ms.get(incarnation, 0), since_ms + DEADLINE_EXTENSION_MAX_MS
         )
@@ -123,6 +135,8 @@ class ApplyProgress:
     def why_late(self, pipeline: Pipeline) -> str | None:
         """Describe the nodes that are late, silent or failing to apply a commit, or return None."""
         missing = self.lagging_nodes(pipeline, pipeline.unapplied[0]) if pipeline.unapplied else []
+        if awaiting := [x for x in missing if self._disk_error(pipeline, x)]:
+            return "; ".join(self._wait_record(pipeline, x, "").text for x in awaiting)
         silent = []
         if missing and pipeline.unapplied[0].first_applied_ms is None:  # no deadline has started
             failing = [
@@ -137,7 +151,8 @@ class ApplyProgress:
         if not late:
             return None
         text = "; ".join(self._wait_record(pipeline, incarnation, "").text for incarnation in late)
-        fenced = ", or the node is fenced" if silent or _delays_progress(pipeline) else ""
+        may_fence = _delays_progress(pipeline) and any(map(self._detector.can_spare, late))
+        fenced = ", or the node is fenced" if silent or may_fence else ""
         ends = f"it goes on when that is done{fenced}: see --why on {self._env.name}"
         return f"{text}; {ends}"
 
@@ -146,10 +161,18 @@ class ApplyProgress:
         for incarnation in self.lagging_nodes(pipeline, commit):
             has_deadline = commit.first_applied_ms is not None and _delays_progress(pipeline)
             ends = "the node has applied the change"
-            if has_deadline or incarnation in self._detector.fencing:
+            if self._disk_error(pipeline, incarnation):
+                ends = DISK_WAIT_END
+            elif has_deadline and not self._detector.can_spare(incarnation):
+                ends += "; it is not fenced, since the quorum needs its vote"
+            elif has_deadline or incarnation in self._detector.fencing:
                 ends += " or is fenced"
             waits.append(self._wait_record(pipeline, incarnation, ends))
         return waits
+
+    def _disk_error(self, pipeline: Pipeline, incarnation: Incarnation) -> str | None:
+        at_ms, error = pipeline.disk_waits.get(incarnation, (0, None))
+        return error if self._env.now_ms - at_ms < self._env.timing.suspect_ms * 2 else None
 
     def _wait_record(self, pipeline: Pipeline, incarnation: Incarnation, ends: str) -> Wait:
         name = self._env.name_of(incarnation.node)
@@ -161,6 +184,8 @@ class ApplyProgress:
         is_at_work = heard_ms is not None and heard_ms > lately_ms
         if is_at_work and incarnation not in pipeline.apply_errors:
             why = "is still applying the change; md may be waiting for an unresponsive disk"
+        if error := self._disk_error(pipeline, incarnation):
+            why = f"waits for a disk to apply the change: {error}"
         return Wait(pipeline.key, WaitCause.APPLY, f"{name} {why}", (name,), ends)
 
 

@@ -372,6 +372,8 @@ class ProposalEvaluator:
             pipeline, change
         ):
             early = self._is_stopping(pipeline)
+        elif Policy.WAITS_FOR_UNBLOCK in policy_of(change):
+            early = pipeline.blocks_writes and bool(pipeline.unapplied)
         else:
             unapplied = not all(c.is_version_bump for c in pipeline.unapplied)
             early = unapplied and Policy.WAITS_FOR_APPLY in policy_of(change)

@@ -98,6 +98,8 @@ class Pipeline:
     leave_records: dict[Incarnation, LeaveRecord] = field(default_factory=dict)
     superblock_errors: FailedWrites = ()  # from the latest superblock write
     dropped_members: DroppedMembers = field(default_factory=DroppedMembers)
+    # When each node last reported that a disk holds up its apply, and the disk's error.
+    disk_waits: dict[Incarnation, tuple[int, str]] = field(default_factory=dict)
 
     def must_apply_on(self, incarnation: Incarnation, state: ArrayState) -> bool:
         """Return whether the node must apply `state`. It need not if it has stopped and exited."""

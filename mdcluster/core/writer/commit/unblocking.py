@@ -148,14 +148,23 @@ class Unblocking(Part):
         oldest = pipeline.unapplied[0]
         for incarnation in self._lagging_nodes(pipeline):
             if incarnation.node in self.detector.up or incarnation == self.env.me:
+                self._unblock_earlier_commit(pipeline, incarnation)
                 self.send_apply(pipeline, incarnation.node)
             late = self.applied.must_be_evicted(pipeline, incarnation)
             if late and incarnation == self.env.me:
                 self.hooks.on_cannot_apply(
                     oldest.entry, pipeline.apply_errors.get(incarnation, "md is not responding")
                 )
-            elif late:
+            elif late and self.detector.can_spare(incarnation):
                 self.detector.mark_for_fencing(incarnation)
+            elif late:
+                self.detector.unmark_for_fencing(incarnation)
+
+    def _unblock_earlier_commit(self, pipeline: Pipeline, incarnation: Incarnation) -> None:
+        """md may need the writes that an earlier commit has blocked to end, to apply this one."""
+        is_due = pipeline.applied_by.get(incarnation) == pipeline.unblocked_version != ZERO_VERSION
+        if is_due and incarnation in pipeline.apply_errors:
+            self.send_unblock(pipeline, incarnation.node)
 
     def _lagging_nodes(self, pipeline: Pipeline) -> list[Incarnation]:
         """Return the nodes that lag on any commit: one stuck node may be waiting for the others."""

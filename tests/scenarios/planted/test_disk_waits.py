@@ -1,0 +1,60 @@
+"""Planted bugs in the rules that keep a disk's fault, or a late apply, from costing a host."""
+
+import pytest
+
+from mdcluster.core.liveness.failure_detector import FailureDetector
+from mdcluster.core.local.disk_waits import DiskWaits
+from mdcluster.core.model.changes import AddMember
+from mdcluster.core.rules import policy
+from mdcluster.core.writer.commit.unblocking import Unblocking
+from tests.scenarios.planted.check import assert_caught
+
+BUGS = {
+    "nobody proposes the failure": (
+        DiskWaits,
+        "_propose_failure",
+        lambda *_: None,
+        "apply-disk-lost",
+    ),
+    "a wait for the last copy is late": (
+        DiskWaits,
+        "_report",
+        lambda *_: None,
+        "apply-last-copy-waits",
+    ),
+    "a node without storage stays listed": (
+        DiskWaits,
+        "_holds_up_others",
+        lambda *_: False,
+        "join-without-storage",
+    ),
+    "the writer fences its quorum": (
+        FailureDetector,
+        "can_spare",
+        lambda *_: True,
+        "apply-late-majority",
+    ),
+    "a failed fence withholds the lease for ever": (
+        FailureDetector,
+        "_has_fence_of_live_node_failed",
+        lambda *_: False,
+        "apply-fence-fails",
+    ),
+    "a new member overtakes a failure": (
+        policy,
+        "POLICIES",
+        policy.POLICIES | {AddMember: policy.Policy.NONE},
+        "add-awaits-unblock",
+    ),
+    "an earlier commit stays blocked": (
+        Unblocking,
+        "_unblock_earlier_commit",
+        lambda *_: None,
+        "add-awaits-unblock",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_planted_bug_is_caught(monkeypatch, name):
+    assert_caught(monkeypatch, BUGS[name])
