@@ -8,9 +8,10 @@ been reaped. Tests can make the device misbehave (`FenceMode`).
 import enum
 import socket
 import threading
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from tests.vm.lab.errors import LabError
 from tests.vm.lab.guest import Guest
@@ -38,6 +39,7 @@ class FenceRequest:
     by: str
     action: str
     target: str
+    at_s: float = field(default_factory=time.monotonic, compare=False)
 
 
 class FenceDevice:

@@ -10,18 +10,19 @@ from dataclasses import replace
 from mdcluster.core.timing import Timing
 from tests.vm.cluster.harness import FENCE_AGENT, TIMING
 from tests.vm.lab import GuestDeadError, Lab, uml
+from tests.vm.lab.accelerator import uses_uml
 from tests.vm.lab.kernel_log import KernelLog
 from tests.walk import services
 from tests.walk.copies import daemon
 from tests.walk.guests import inside
 from tests.walk.guests.clients import Devices
+from tests.walk.guests.fences import FenceWatch
 from tests.walk.guests.host import Host
 from tests.walk.guests.san import San
 from tests.walk.nodes import SETTINGS, Nodes
 from tests.walk.report import Violation
 
-FENCE_EXCUSE_S = 30
-"""A node may be fenced for this long after a fault of a node, times the machine's slowdown."""
+KEPT_OFF_S = 30
 EMULATION_STRETCH = 4
 """Emulated CPUs outnumber the real ones, so their leases and deadlines are this much longer."""
 STRETCHED = (
@@ -31,27 +32,45 @@ STRETCHED = (
 PYTHON = (sys.executable, "-P")
 
 
+def stretched_timing(factor):
+    """Return the lab's `[timing]`, with leases and deadlines that are `factor` times as long."""
+    longer = {f"{name}_ms": getattr(Timing(), f"{name}_ms") * factor for name in STRETCHED}
+    return TIMING | (longer if factor > 1 else {})
+
+
+def walk_lab(nodes, kernel):
+    """Return a lab that has not booted. `kernel` is "uml" or a series for QEMU."""
+    if kernel == "uml":
+        os.environ["MDCLUSTER_VM_ACCEL"], kernel = "uml", "6.1"
+    lab = Lab(nodes=nodes, kernel=kernel, cpus=2 - uses_uml())
+    cpus = sorted(os.sched_getaffinity(0))
+    for number, guest in enumerate(lab.guests, os.getpid()):  # Spread the busy writers.
+        if uses_uml():  # A system call is much cheaper if the guest stays on one CPU.
+            pinned = "taskset", "-c", str(cpus[number % len(cpus)])
+            guest.machine = replace(guest.machine, launcher=pinned)
+    return lab
+
+
+def fast_clock():
+    """Return the prefix of a command that makes reading the clock cheap in User-Mode Linux."""
+    return ["env", f"LD_PRELOAD={uml.library_of('uml_vdso.c')}"] if uses_uml() else []
+
+
 class GuestNodes(Nodes):
     arrays_outlive_daemon = True
 
     def __init__(self, base, topology, report, kernel, settings=SETTINGS):
         """`kernel` is "uml" or a series for QEMU."""
-        names, is_uml = topology.voters + topology.spectators, kernel == "uml"
-        if is_uml:
-            os.environ["MDCLUSTER_VM_ACCEL"] = "uml"
-        self.lab = Lab(nodes=len(names), kernel="6.1" if is_uml else kernel, cpus=2 - is_uml)
+        names = topology.voters + topology.spectators
+        self.lab = walk_lab(len(names), kernel)
         self._is_emulated = self.lab.accelerator == "tcg"
         self.slowdown = 10 if self._is_emulated else 3
         self._guests = dict(zip(names, self.lab.guests, strict=True))
-        self._preload = ["env", f"LD_PRELOAD={uml.library_of('uml_vdso.c')}"] if is_uml else []
         self._san, self._devices = San(base / "san"), Devices(report, base.name)
         self._kernel_log = KernelLog(self.lab)
-        self._last_fault_s, self._fences_seen, self._off_since_s = 0.0, 0, {}
-        cpus = sorted(os.sched_getaffinity(0))
-        for number, guest in enumerate(self.lab.guests, os.getpid()):  # Spread the busy writers.
-            if is_uml:  # A system call is much cheaper if the guest stays on one CPU.
-                pinned = "taskset", "-c", str(cpus[number % len(cpus)])
-                guest.machine = replace(guest.machine, launcher=pinned)
+        self._fences = FenceWatch(self.lab.fence, report, self.slowdown)
+        self._stalling, self._off_since_s = set(), {}
+        for guest in self.lab.guests:
             self._san.connect(guest)
         super().__init__(base, topology, report, settings)
         if topology.witness:
@@ -69,7 +88,7 @@ class GuestNodes(Nodes):
     def _daemon(self, name, _port):
         hooks = self._prepare, self._is_kept_off
         host = Host(name, self.base / name, self._guests[name], self._report, *hooks)
-        host.command = [*self._preload, *PYTHON, daemon.__file__, *daemon.planted_arguments()]
+        host.command = [*fast_clock(), *PYTHON, daemon.__file__, *daemon.planted_arguments()]
         host.command += ["--name", name, "--log-format", "json", "--config", "/etc/mdcluster.toml"]
         return host
 
@@ -79,16 +98,14 @@ class GuestNodes(Nodes):
         if not requests or requests[-1].action != "off":
             return False
         since_s = self._off_since_s.setdefault((guest.name, len(requests)), time.monotonic())
-        return time.monotonic() < since_s + FENCE_EXCUSE_S
+        return time.monotonic() < since_s + KEPT_OFF_S
 
     def _line(self, name):
         role = " spectator" if name in self.topology.spectators else ""
         return f"{self._guests[name].address} {name}{role}\n"
 
     def _config(self):
-        timing = dict(TIMING)
-        for name in STRETCHED if self._is_emulated else ():
-            timing[f"{name}_ms"] = getattr(Timing(), f"{name}_ms") * EMULATION_STRETCH
+        timing = stretched_timing(EMULATION_STRETCH if self._is_emulated else 1)
         lines = [
             f"[network]\nprivate = {[guest.address for guest in self._guests.values()]}",
             f"[driver]\nkind = 'kernel'\nmembers = ['{self.images}/*']\n{self._settings}[timing]",
@@ -155,7 +172,9 @@ class GuestNodes(Nodes):
         return subprocess.CompletedProcess(command, ran.rc, ran.out, ran.err)
 
     def set_countdown(self, name, fault, count):
-        self._last_fault_s = time.monotonic()
+        if fault == "stall":  # The daemon will freeze itself.
+            self._stalling.add(name) if count else self._stalling.discard(name)
+            self._excuse(name)
         self[name].call(inside.write_file, f"/etc/{fault}", f"{count:8}")
 
     def services(self):
@@ -183,6 +202,7 @@ class GuestNodes(Nodes):
         self._ended(name)
 
     def power_off(self, name):
+        self._excuse(name)
         self[name].kill()
 
     def erase_state(self, name):
@@ -192,17 +212,20 @@ class GuestNodes(Nodes):
         super().check_alive()
         if problems := self._kernel_log.new_problems():
             raise Violation(f"kernel: {problems[0]}")
-        is_excused = time.monotonic() < self._last_fault_s + FENCE_EXCUSE_S * self.slowdown
-        if len(self.awake) < len(self.daemons):
-            self._last_fault_s, is_excused = time.monotonic(), True
-        requests = self.lab.fence.requests[self._fences_seen :]
-        self._fences_seen += len(requests)
-        for request in (one for one in requests if one.action != "status"):
-            self._report.log(f"{request.by} fences {request.target}")
-            self._report.count("fences")
-            if not is_excused:
-                raise Violation(f"{request.target} was fenced, although no node had a fault")
+        self._fences.check()
+        for name, guest in self._guests.items():
+            if name in self.awake and name not in self._stalling and self._listens(name):
+                self._fences.on_returned(guest.name)
+            else:
+                self._excuse(name)
+
+    def _excuse(self, name):
+        self._fences.on_stopped(self._guests[name].name)
+
+    def _fault(self, kind, name):
+        super()._fault(kind, name)
+        self._excuse(name)
 
     def _save_log(self, name):
         """The log is saved as it is written."""
-        self._last_fault_s = time.monotonic()
+        self._excuse(name)
