@@ -199,9 +199,12 @@ pairs-fixed: $(READY)
 		--events replace_first kill_user late_write --layouts raid1x3-shared raid10x4-shared
 
 .PHONY: kernel-walk kernel-walk-fixed oracle-fixed
-kernel-walk: uml-tools $(READY) ## both walks on the kernel driver, and 500 steps against plain md
+STORMS = $(BIN)/python -m tests.walk.storms --seconds $(WALK_S) $(if $(WALK_SEED),--seed $(WALK_SEED))
+kernel-walk: uml-tools $(READY) ## both walks and the storms on the kernel driver, and 500 steps against plain md
 	$(BIN)/python -m tests.walk --kernel uml $(WALK)
 	$(BIN)/python -m tests.walk.copies --kernel uml $(WALK)
+	$(STORMS) flap
+	$(STORMS) storm
 	$(BIN)/python -m tests.walk.oracle --steps 90 --seed 55123
 	$(BIN)/python -m tests.walk.oracle --steps 300 $(if $(WALK_SEED),--seed $(WALK_SEED))
 	$(BIN)/python -m tests.walk.oracle --steps 200 --hosts 2 $(if $(WALK_SEED),--seed $(WALK_SEED))

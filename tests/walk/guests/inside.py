@@ -72,9 +72,24 @@ def _dmsetup(*words, table=""):
     return subprocess.run(["dmsetup", *words], check=True, **options).stdout
 
 
+def _box():
+    return "/dev/ubdb" if os.path.exists("/dev/ubdb") else "/dev/sda"
+
+
+def delay_disks(places, reads_ms, writes_ms):
+    """Delay all I/O of these values of `San.devices`. Requests that are delayed now go ahead."""
+    subprocess.run(["modprobe", "dm-delay"], check=True)
+    for first, sectors in places:
+        below = f"{_box()} {first}"
+        target = f"delay {below} {reads_ms} {below} {writes_ms}"
+        table = f"0 {sectors} {target if reads_ms or writes_ms else f'linear {below}'}\n"
+        _dmsetup("reload", f"lun{first}", table=table)
+        _dmsetup("resume", "--nolockfs", f"lun{first}")
+
+
 def delay_writes(first, sectors, at):
     """Delay the writes to a disk's block at sector `at`. With None, let them reach the disk."""
-    box = "/dev/ubdb" if os.path.exists("/dev/ubdb") else "/dev/sda"
+    box = _box()
     table = f"0 {at or sectors} linear {box} {first}\n"
     if at:
         subprocess.run(["modprobe", "dm-delay"], check=True)

@@ -44,6 +44,8 @@ static int open_lun(off64_t at, int writes) {
   if (!faccessat(paths, name, F_OK, 0) || fstatat(luns, name, &file, 0) || file.st_nlink < 2 ||
       file.st_size % (1 << 20))
     return fail(0);
+  char end[3] = {name[0], '<'};
+  if (writes && !fstatat(luns, end, &file, 0) && at % LUN_BYTES >= file.st_size) writes = 0;
   for (const char *kind = "?!"; writes && (name[1] = *kind); kind++)
     if (!fstatat(luns, name, &file, 0) && at % LUN_BYTES >= file.st_size) return fail(*kind == '?');
   char clone[3] = {name[0], '='};

@@ -7,7 +7,7 @@ embedded driver's images:
   chooses a medium error (`?`) or a plain I/O error (`!`).
 * All I/O fails while an image is deleted or truncated, or on a node that has lost its path.
 * A file with the name of a lost path's mark and a `=` is a clone, which that node gets instead.
-* An image can reject the writes above an offset, with either error.
+* An image can reject the writes above an offset, or between two, with either error.
 """
 
 import os
@@ -77,3 +77,7 @@ class San:
     def write_error_mark(self, image, *, medium):
         """Return the file whose size is the offset from which the image rejects writes."""
         return self._folder / f"{self._luns[image]}{'?' if medium else '!'}"
+
+    def write_error_end_mark(self, image):
+        """Return the file whose size is the offset from which the image takes writes again."""
+        return self._folder / f"{self._luns[image]}<"

@@ -1,0 +1,1 @@
+"""Storage that flaps, hangs and rejects writes, under shared and exclusive kernel arrays."""
