@@ -300,6 +300,30 @@ async def test_the_next_daemon_takes_over_parked_read_ahead(lab, outcome):
     assert (DATA in lab.data_of(member(0).device)) == (outcome == "returns")
 
 
+@LONG_RETRY
+async def test_a_gate_that_has_delayed_reads_works_without_a_daemon(lab):
+    state = await started(lab, array())
+    devices = [gate.device for gate in lab.driver._gates._gates.values()]
+    for device in devices:  # An outage with read-ahead leaves a gate like this.
+        device.suspend_park_device()
+        device.delay_parked_reads()
+        device.resume_parked_io()
+    async with daemon_down(lab, state):
+        assert all(one.delays_reads() for one in devices) and await buffered_read() == OLD
+        for number in (0, 1):
+            lab.disks.set(number, "dead")
+        reading = await assert_blocks(buffered_read())
+        writing = await assert_blocks(asyncio.to_thread(write, "/dev/md_data", 1 << 19, DATA))
+        await until_cpu_idles()
+        lab.disks.heal()
+        lab.new_driver = lambda: KernelLab.new_driver(lab, hold_deadline_ms=1000)
+    lab.driver.committed(state)
+    await resume_writes(lab)
+    assert await reading == OLD
+    await writing
+    assert all(DATA in lab.data_of(member(n).device) for n in (0, 1))
+
+
 @pytest.mark.parametrize("offline", ["before", "after"])
 async def test_read_ahead_outlasts_a_disk_that_cannot_be_opened(scsi, lab, offline):
     lab.disks.substitutes[1] = scsi.path
