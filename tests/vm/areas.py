@@ -44,7 +44,7 @@ AREAS = {
         "test_medium_errors.py::test_a_repair_and_a_replacement_lose_neither_sector[6.1-1]",
     ),
     "changes": Area(
-        "changes copies per_node large_disks disk_names split syncs thin_luns thin_walk",
+        "applies changes copies per_node large_disks disk_names split syncs thin_luns thin_walk",
         "test_changes.py::test_re_add_copies_what_any_host_has_written_and_no_more[6.1-0]",
     ),
     "exclusive": Area(
