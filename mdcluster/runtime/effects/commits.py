@@ -10,7 +10,7 @@ from mdcluster.core import effects, events
 from mdcluster.core.backoff import doubled
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.foreign_writes import ForeignWrite
-from mdcluster.core.model.ids import ZERO_VERSION, ArrayId
+from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, CommitVersion
 from mdcluster.md import results as md
 from mdcluster.md.driver import Driver
 from mdcluster.members.errors import AdoptedByOtherClusterError, WrongDeviceError
@@ -36,6 +36,7 @@ class CommitEffects:
     _on_applied: Callable[[ArrayState], Awaitable[None]]
     _gates_due: set[ArrayId] = field(default_factory=set)
     _gate_retries: dict[ArrayId, tuple[asyncio.TimerHandle, float]] = field(default_factory=dict)
+    _newest_queued: dict[str, CommitVersion] = field(default_factory=dict)
 
     def handlers(self) -> Handlers:
         return {
@@ -51,7 +52,16 @@ class CommitEffects:
         state = effect.entry.state
         with logging_errors("close an error gate", state.uuid):
             self._driver.committed(state)
-        self._run.put(effect.entry.key, partial(self._apply, effect))
+        self._newest_queued[effect.entry.key] = effect.entry.version
+        self._run.put(effect.entry.key, partial(self._apply_unless_superseded, effect))
+
+    async def _apply_unless_superseded(self, effect: effects.Apply) -> None:
+        """The core ignores the result of an older entry, which may use a disk that hangs."""
+        entry = effect.entry
+        if entry.version < self._newest_queued.get(entry.key, ZERO_VERSION):
+            return
+        self._newest_queued.pop(entry.key, None)
+        await self._apply(effect)
 
     async def _apply(self, effect: effects.Apply) -> None:
         entry, problem, lost, block_bytes = effect.entry, "", False, 0

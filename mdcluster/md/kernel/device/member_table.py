@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.host.caches.members import BlockingSwitch
@@ -19,6 +20,7 @@ from mdcluster.md.kernel.device.array_device import (
     poll_delays_s,
 )
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
+from mdcluster.md.kernel.device.direct_io import DirectIo
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePosition
 from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError, block_name
@@ -45,6 +47,14 @@ class MemberTable:
     inherited_suspension: bool = field(default=False, init=False)
     # The declarations in the newest commit. A member's entry keeps the one from its attachment.
     protected_caches: Mapping[DeviceId, bool] = field(default_factory=dict, init=False)
+    newest_commit: ArrayState | None = field(default=None, init=False)  # It may be unapplied.
+
+    def __post_init__(self) -> None:
+        self.direct_io = DirectIo(self.is_dropped)
+
+    def is_dropped(self, device: DeviceId | None) -> bool:
+        state = self.newest_commit
+        return state is not None and all(m.device != device for m in state.writable)
 
     @property
     def name(self) -> str:
@@ -237,6 +247,18 @@ class MemberTable:
             member.entry.role in roles and roles.isdisjoint(good)
             for roles in self.md.geometry.mirror_sets
         )
+
+    def awaits_successor(self, member: AttachedMember) -> bool:
+        """Return whether md needs the member only until it has marked others as in sync, which the
+        newest commit asks for."""
+        state = self.newest_commit
+        if state is None or not self.is_last_in_sync_copy(member):
+            return False
+        promoted = {m.device for m in state.in_sync}
+        others = (m for m in self.members_with_role if m is not member and m.device in promoted)
+        roles = {m.entry.role for m in others if "faulty" not in m.dir.flags}
+        groups = (group for group in self.geometry.mirror_sets if member.entry.role in group)
+        return all(not group.isdisjoint(roles) for group in groups)
 
     @property
     def lacks_redundancy(self) -> bool:

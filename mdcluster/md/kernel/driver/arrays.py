@@ -40,6 +40,7 @@ class Arrays:
         self.running: dict[ArrayId, RunningArray] = {}
         self.spares_steady_of: Incarnation | None = None
         self._discarding: set[ArrayId] = set()  # arrays whose assembly has timed out
+        self._assembling: dict[ArrayId, KernelArray] = {}
         self._commits_before_start: dict[ArrayId, ArrayState] = {}
         self._unknown_arrays: tuple[ArrayDir, ...] = ()
         self._read_leases: dict[ArrayId, int] = {}
@@ -132,12 +133,16 @@ class Arrays:
             _assemble(array, paths, slot_offset_sectors, self._sysfs_root)
             assembled.set()
 
+        self._assembling[state.uuid] = array
+        array.table.newest_commit = self._commits_before_start.get(state.uuid)
         try:
             await running.calls.run(assemble)
         except IoTimeoutError:
             self._discarding.add(state.uuid)
             self._threads.run_in_background(self._discard_late_assembly(array, lane, assembled))
             raise
+        finally:
+            del self._assembling[state.uuid]
         # `run` starts the watcher, but blocks if an error gate closes. So a failure starts it too.
         array.table.on_member_failing = self._add(running).start
 
@@ -220,6 +225,8 @@ class Arrays:
 
     def committed(self, state: ArrayState) -> None:
         self._commits_before_start.pop(state.uuid, None)
+        if array := self._assembling.get(state.uuid):
+            array.table.newest_commit = state
         if running := self.running.get(state.uuid):
             self._watchers[running].committed(state)
             running.syncs.committed(state)

@@ -8,12 +8,16 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final, TypeVar
 
 from mdcluster.core.model.ids import ARRAYS_MAX
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, poll_delays_s
+from mdcluster.md.kernel.device.member_table import MemberTable
+from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
 from mdcluster.scheduling.tasks import start_job
 from mdcluster.scheduling.workers import Workers
 
@@ -69,6 +73,40 @@ class Lane:
         return True
 
 
+class _DiskDir(MemberDir):
+    """The disk below a member's error gate. It has only the attributes of a block device."""
+
+    @property
+    def block_dir(self) -> Path:
+        return self.path
+
+
+class _StallDetector:
+    def __init__(self, table: MemberTable) -> None:
+        self._table = table
+        self._earlier: set[tuple[MemberDir, str, int]] = set()
+
+    def has_found_stall(self, *, below_gates: bool) -> bool:
+        """Return whether a member has had requests in flight since the last call, and has completed
+        none. Writes are also counted apart, since a disk that holds them may still serve reads."""
+        earlier, self._earlier = self._earlier, set()
+        for member in self._table.members.values():
+            with suppress(SysfsError):  # The member is being removed.
+                self._sample(member.dir, is_busy=member.has_outstanding_io)
+                if below_gates:
+                    disk = _DiskDir(
+                        self._table.md.root / "dev/block/{}:{}".format(*member.disk_number)
+                    )
+                    self._sample(disk, is_busy=any(disk.in_flight))
+        return not earlier.isdisjoint(self._earlier)
+
+    def _sample(self, device: MemberDir, *, is_busy: bool) -> None:
+        if is_busy:
+            self._earlier.add((device, "all", device.completed_requests))
+        if device.writes_in_flight:
+            self._earlier.add((device, "writes", device.sectors_written))
+
+
 @dataclass
 class Calls:
     _array: KernelArray
@@ -85,24 +123,30 @@ class Calls:
 
     async def run_to_end(self, call: Callable[[], T]) -> T:
         """Run a call whose outcome the driver must record, and give up only once md has hung."""
-        lane, end_s = self.lane(), time.monotonic() + DISK_TIMEOUT_S
-
-        def keep_waiting() -> bool:
-            return time.monotonic() < end_s or self._array.table.io_waits_at_gate
-
+        lane, keep_waiting = self.lane(), self.while_md_waits(lambda: True)
         while not await lane.wait_for_timed_out_call() and keep_waiting():
             continue
         return await lane.run(call, keep_waiting)
 
     def while_md_waits(self, or_while: Callable[[], bool] = lambda: False) -> Callable[[], bool]:
         """Return a predicate that extends a deadline while md waits for a disk. A dying disk can
-        delay md for minutes on all hosts, and each that reported md as hung would be fenced."""
-        table, end_s = self._array.table, time.monotonic() + DISK_TIMEOUT_S
-        return lambda: (
-            table.io_waits_at_gate
-            or self._array.ranges.awaits_preempted_writes
-            or (time.monotonic() < end_s and (table.waits_for_devices or or_while()))
-        )
+        delay md on all hosts, and each that reported md as hung would be fenced. A disk that holds
+        a request is waited for without limit. Any other sign counts for `DISK_TIMEOUT_S` after
+        that, since a deadlocked md has requests in flight too."""
+        table, stalls = self._array.table, _StallDetector(self._array.table)
+        end_s = time.monotonic() + DISK_TIMEOUT_S
+
+        def waits() -> bool:
+            nonlocal end_s
+            is_stalled = stalls.has_found_stall(below_gates=or_while())
+            if is_stalled or table.io_waits_at_gate or table.direct_io.is_outstanding:
+                end_s = time.monotonic() + DISK_TIMEOUT_S
+                return True
+            return self._array.ranges.awaits_preempted_writes or (
+                time.monotonic() < end_s and (table.waits_for_devices or or_while())
+            )
+
+        return waits
 
     def while_range_move_waits(self) -> Callable[[], bool]:
         """Like `while_md_waits`, but also extend while a failed write blocks a range move. A

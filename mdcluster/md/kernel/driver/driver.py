@@ -35,8 +35,8 @@ from mdcluster.write_gate import GateCheck
 class KernelDriver:
     """The `Driver` for the kernel's md. It needs root, and belongs to one event loop.
     `check_write_gate` is called before md may copy. `suspend_deadline_ms` limits the time to
-    change a suspended range, and `write_deadline_ms` any other call. Both are extended, up to
-    `DISK_TIMEOUT_S`, while md waits for a disk. `gates=None` disables error gates."""
+    change a suspended range, and `write_deadline_ms` any other call. Both are extended while md
+    waits for a disk. `gates=None` disables error gates."""
 
     def __init__(
         self,
@@ -168,8 +168,14 @@ class KernelDriver:
         await self._call(array, lambda it: it.roles.remove(device))
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
+        def add(target: KernelArray) -> None:
+            # `hasten` may have failed the member for a newer commit, and let writes miss it.
+            if target.table.is_dropped(member.device):
+                raise md.DriverError(f"array {target.md.name}: a later change has dropped {path}")
+            target.roles.add(member, path)
+
         await self._arrays[array].syncs.interrupt()
-        await self._call(array, lambda it: it.roles.add(member, path))
+        await self._call(array, add)
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> Refusal | None:
         return await self._arrays[array].members.why_not_change(reshape=reshape)
@@ -296,7 +302,12 @@ class KernelDriver:
 
     async def _call(self, array: ArrayId, step: Callable[[KernelArray], None]) -> None:
         running = self._arrays[array]
-        await running.calls.run(partial(step, running.array))
+        try:
+            await running.calls.run(partial(step, running.array))
+        except md.DriverError:  # Blocked writes may be the cause, and the apply is tried again.
+            await running.members.allow_writes_if_released()
+            self._arrays.wake_watcher(array)
+            raise
 
     def _members(self) -> list[tuple[ArrayId, AttachedMember]]:
         arrays = [*self._arrays.running.items()]

@@ -43,7 +43,7 @@ class Members:
 
     def committed(self, state: ArrayState) -> None:
         self._committed = state
-        self._array.roles.in_use = frozenset(member.device for member in state.writable)
+        self._array.table.newest_commit = state
         self._array.table.protected_caches = {m.device: m.protected_cache for m in state.members}
         self._redirects.committed(state)
         if state.old_size_sectors is not None:
@@ -110,8 +110,13 @@ class Members:
         return is_resyncing or has_crashed
 
     async def release_gates(self, devices: Iterable[DeviceId]) -> None:
+        """End md's waits for these failed members. Even without I/O at a gate, md may be waiting
+        for blocked writes under its lock, which `unblock` needs."""
         members = (self._array.table.members.get(device) for device in devices)
-        if waiting := [m.device for m in members if m and m.failed and m.gate_holds_io]:
+        md_waits = self._array.blocked_writes.md_awaits_failed_writes
+        if waiting := [
+            m.device for m in members if m and m.failed and (md_waits or m.gate_holds_io)
+        ]:
             release = partial(
                 self._array.failures.stop_waiting_for_io,
                 frozenset(waiting),
@@ -151,6 +156,10 @@ class Members:
         for member in self._array.roles.replaced_members():
             with suppress(WritesBlockedError):  # The next `activate` tries again.
                 await self._calls.run(partial(self._array.roles.vacate_role, member))
+
+    async def allow_writes_if_released(self) -> None:
+        if not self._suspension.paused:  # Its suspension may have been left to `activate`.
+            await self._calls.run(self._array.admission.allow_writes_if_released)
 
     async def add_gates(self) -> None:
         await self.end_redirects()

@@ -123,8 +123,7 @@ class ReadRedirects:
 
     @property
     def _is_source_dropped(self) -> bool:
-        in_use = self._array.roles.in_use
-        return in_use is not None and self._source not in in_use
+        return self._array.table.is_dropped(self._source)
 
     def end_if_done(self) -> None:
         is_back = any(m.device == self._source for m in self._array.table.in_sync_members)

@@ -2,7 +2,8 @@
 
 Writing "active" to `array_state` unblocks every blocked write, including failed writes. The driver
 therefore does so under `activation_lock`, and only while `writes_allowed` is set.
-`MemberFailures.fail` clears that flag under the same lock before it fails a member.
+`MemberFailures.fail` clears that flag under the same lock before it fails a member. `activate` sets
+it again, or `allow_writes_if_released` for an apply that cannot end without that.
 """
 
 import threading
@@ -10,8 +11,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from mdcluster.md.kernel.device.array_device import ArrayDevice
+from mdcluster.md.kernel.device.attached_member import AttachedMember
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
+from mdcluster.md.kernel.error_gates.state import GatePhase
 from mdcluster.md.kernel.linux.sysfs import set_writable
 from mdcluster.md.results import DriverError
 
@@ -30,12 +33,31 @@ class WriteAdmission:
     brief_block_lock: threading.Lock = field(default_factory=threading.Lock)
     """Held while a failed member is briefly `blocked`, so that no one sees a new failure in it."""
     _postponed_steps: dict[str, Callable[[], None]] = field(default_factory=dict)
+    # The members whose failures are the only reason why `writes_allowed` is not set.
+    _forbidden_for: tuple[AttachedMember, ...] = ()
 
     @property
     def why_writes_wait(self) -> str | None:
         """The reason why md blocks all writes although no member has failed, or None."""
         waits = not self.writes_allowed and self.md.dir.exists() and self.md.write_pending
         return "writes wait until the array is activated" if waits else None
+
+    def forbid_writes_for(self, failing: AttachedMember) -> None:
+        with self.activation_lock:
+            if self.writes_allowed or self._forbidden_for:
+                self._forbidden_for += (failing,)
+            self.writes_allowed = False
+
+    def allow_writes_if_released(self) -> None:
+        """Undo `forbid_writes_for` once no node uses those members, as their gates show.
+
+        The cluster asks for `activate` only after an apply. So an apply that fails a member, and
+        then has to drain the writes, would otherwise wait for itself. `ArrayWatcher` unblocks them.
+        """
+        with self.activation_lock:
+            phases = {member.gate_phase for member in self._forbidden_for}
+            if phases == {GatePhase.RELEASED} and not self.table.pending_failure():
+                self.writes_allowed, self._forbidden_for = True, ()
 
     def activate(self) -> None:
         """Admit new writes and unblock waiting writes, unless a member failure is pending."""
@@ -45,7 +67,7 @@ class WriteAdmission:
             is_active = self.md.dir.state in ("active", "active-idle")
             if self.md.read_only or self.table.pending_failure():
                 return
-            self.writes_allowed = True
+            self.writes_allowed, self._forbidden_for = True, ()
             # Keep writes blocked if a member has just failed and its mirror is unreachable: a write
             # may exist only on the failed member. `ArrayWatcher` unblocks once the mirror is back.
             if not (self.table.failed_since_unblock and self.table.has_path_outage):

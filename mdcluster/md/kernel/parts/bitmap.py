@@ -35,7 +35,7 @@ class Bitmap:
         self.slot = LocalBitmapSlot(self, slot_offset_sectors, has_header=has_header)
         for member in self.table.members.values():
             if not member.failed:
-                self.slot.convert_format_on_member(member.io_path, fresh=fresh)
+                self.slot.convert_format_on_member(member.device, member.io_path, fresh=fresh)
         if not has_header:
             put = self.md.dir.write
             put("bitmap/metadata", "external")

@@ -14,8 +14,10 @@ durable, as the committed state implies it.
 import logging
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Final, Protocol
 
+from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.parts.read_policy import ReadPolicy
@@ -78,9 +80,8 @@ class LocalBitmapSlot:
     def size_sectors(self) -> int:
         return self._size_bytes // SECTOR
 
-    def convert_format_on_member(self, path: str, *, fresh: bool = False) -> None:
+    def convert_format_on_member(self, device: DeviceId, path: str, *, fresh: bool = False) -> None:
         """Convert one member's bitmap slot to this kernel's format. `fresh` clears all its bits."""
-        at_bytes = self.offset_sectors * SECTOR
         if self._header and self._chunk_count > 8 * (self._size_bytes - len(self._header)):
             raise DriverError(
                 f"array {self._array.md.name}: this kernel needs a {len(self._header)}-byte header "
@@ -88,15 +89,21 @@ class LocalBitmapSlot:
                 "or boot a kernel before 6.18"
             )
         try:
-            with DeviceReader(path) as reader:
-                found = reader.read(at_bytes, self._size_bytes)
+            found = self._array.table.direct_io.read(device, path, partial(self._read_own, path))
             empty = self._header.ljust(self._size_bytes, b"\0")
             for data in (empty,) if fresh else bitmap_slot.conversion_writes(found, self._header):
-                # A node may write its own bitmap slot without passing the write gate.
-                with DeviceWriter(path, lambda: None) as writer:
-                    writer.write(at_bytes, data)
+                self._write_own(path, data)
         except MetadataError as error:
             raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
+
+    def _read_own(self, path: str) -> bytes:
+        with DeviceReader(path) as reader:
+            return reader.read(self.offset_sectors * SECTOR, self._size_bytes)
+
+    def _write_own(self, path: str, data: bytes) -> None:
+        """A node may write its own bitmap slot without passing the write gate."""
+        with self._array.table.direct_io.outstanding(), DeviceWriter(path, lambda: None) as writer:
+            writer.write(self.offset_sectors * SECTOR, data)
 
     def load(self) -> None:
         """Read the bitmap slot before md starts. md will resync every chunk that it finds set."""
@@ -108,13 +115,11 @@ class LocalBitmapSlot:
         """Write the union of our bitmap's copies to all members. md must set no bit meanwhile."""
         found = self._read_copies(self.offset_sectors)
         wanted = raw.union(filter(None, found.values()))
-        at_bytes = self.offset_sectors * SECTOR
         try:
             for path in (path for path, bits in found.items() if bits not in (None, wanted)):
-                with DeviceReader(path) as reader:
-                    head = reader.read(at_bytes, self._size_bytes)[: len(self._header)]
-                with DeviceWriter(path, lambda: None) as writer:  # Our slot needs no write gate.
-                    writer.write(at_bytes, (head + wanted)[: self._size_bytes])
+                with self._array.table.direct_io.outstanding():
+                    head = self._read_own(path)[: len(self._header)]
+                self._write_own(path, (head + wanted)[: self._size_bytes])
         except MetadataError as error:
             raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
 
@@ -160,12 +165,12 @@ class LocalBitmapSlot:
         """Flag all dirty chunks of our bitmap for resync. They cover the writes a member missed."""
         self.merge([self.offset_sectors])
 
-    def merge_from_member(self, path: str) -> None:
+    def merge_from_member(self, device: DeviceId, path: str) -> None:
         """Merge a returning member's copy of our bitmap, before md overwrites that copy. It may
         have bits that md cleared on the other members although this member missed the flush, and
         the member may since have lost those writes from its cache."""
         try:
-            theirs = self._read_member_bits(path, self.offset_sectors)
+            theirs = self._read_member_bits(device, path, self.offset_sectors)
         except MetadataError as error:
             raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
         if theirs is None:
@@ -241,16 +246,19 @@ class LocalBitmapSlot:
     def _read_copies(self, offset_sectors: int) -> dict[str, bytes | None]:
         """Return each member's copy of a bitmap slot, by path. Recovering members count too: if a
         host lost its in-sync members, its last writes and their bits may be on no other disk."""
-        members = self._array.table.members.values()
-        paths = [m.io_path for m in members if m.entry.role >= 0 and not m.failed]
+        disks = [(m.device, m.io_path) for m in self._array.table.members_with_role]
         try:
-            return {path: self._read_member_bits(path, offset_sectors) for path in paths}
+            return {path: self._read_member_bits(one, path, offset_sectors) for one, path in disks}
         except MetadataError as error:
             raise DriverError(
                 f"array {self._array.md.name}: bitmap slot at sector {offset_sectors}: {error}"
             ) from error
 
-    def _read_member_bits(self, path: str, offset_sectors: int) -> bytes | None:
+    def _read_member_bits(self, device: DeviceId, path: str, offset_sectors: int) -> bytes | None:
+        read = partial(self._read_bits, path, offset_sectors)
+        return self._array.table.direct_io.read(device, path, read)
+
+    def _read_bits(self, path: str, offset_sectors: int) -> bytes | None:
         """Return None for a bad sector. Raise MetadataError if the superblock is unreadable too."""
         with DeviceReader(path) as reader:
             try:

@@ -15,7 +15,7 @@ from functools import partial
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import DeviceId
-from mdcluster.md.kernel.device.array_device import ArrayDevice, poll_delays_s
+from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, ArrayDevice, poll_delays_s
 from mdcluster.md.kernel.device.attached_member import AttachedMember, status_of
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
@@ -30,6 +30,7 @@ from mdcluster.md.kernel.parts.read_policy import READ_ERRORS_MAX, ReadPolicy
 from mdcluster.md.results import DriverError, MemberLostError
 from mdcluster.scheduling.scheduler import SCHEDULER, start_at_once
 from mdcluster.scheduling.threads import start_call
+from mdcluster.scheduling.workers import monotonic_ms
 
 BAD_BLOCKS_MAX = 512
 """The capacity of md's bad block list (MAX_BADBLOCKS of include/linux/badblocks.h)."""
@@ -85,8 +86,7 @@ class MemberFailures:
             raise MemberLostError(
                 f"array {self.md.name}: {member.path} is the last good member, it cannot be failed"
             )
-        with self.admission.activation_lock:
-            self.admission.writes_allowed = False
+        self.admission.forbid_writes_for(member)
         if member.gate:
             member.gate.handle(GateEvent.COMMITTED_FAULTY)
         self.table.mark_failed(member)
@@ -151,7 +151,7 @@ class MemberFailures:
 
     def stop_waiting_for_io(self, failed: frozenset[DeviceId], *, applied_everywhere: bool) -> None:
         """End waits for failed members' I/O. `applied_everywhere` means that no node uses them."""
-        members = [m for m in self.table.members.values() if m.device in failed]
+        members = self._unneeded(failed)
         may_release = partial(_may_fail_gated_io, applied_everywhere=applied_everywhere)
         gated = [m for m in members if m.gate and may_release(m.gate)]
         # Under md's lock, a new `faulty` flag would block writes.
@@ -176,14 +176,16 @@ class MemberFailures:
         self, failed: frozenset[DeviceId], *, applied_everywhere: bool
     ) -> None:
         """Fail the I/O held at these members' error gates, as md may await it under its lock."""
-        for member in self.table.members.values():
-            gate = member.gate
-            if (
-                gate
-                and member.device in failed
-                and _may_fail_gated_io(gate, applied_everywhere=applied_everywhere)
-            ):
+        for gate in (member.gate for member in self._unneeded(failed)):
+            if gate and _may_fail_gated_io(gate, applied_everywhere=applied_everywhere):
                 gate.fail_io_for_good()
+
+    def _unneeded(self, failed: frozenset[DeviceId]) -> list[AttachedMember]:
+        """Leave out a recovery's source until its target is in sync in md too, which takes a drain
+        of the writes. Until then it is a last copy, whose errors would reach the applications.
+        The wait has a limit, since it holds up every host although the target has all data."""
+        members = (m for m in self.table.members.values() if m.device in failed)
+        return [m for m in members if not (self.table.awaits_successor(m) and _may_return(m))]
 
     def _fail_gated_io_early(self, member: AttachedMember) -> None:
         """Fail the I/O held at an error gate now, since a call ahead of `unblock` waits for it."""
@@ -312,6 +314,12 @@ def _disable_read_repair(faulty: AttachedMember) -> None:
             faulty.set_flag("failfast", "failfast", on=True)
 
     start_call(set_failfast, name="failfast").wait(GATE_RELEASE_DELAY_S)
+
+
+def _may_return(member: AttachedMember) -> bool:
+    if member.gate is None or not member.has_path_outage:
+        return True
+    return monotonic_ms() - member.gate.state.outage_start_ms < DISK_TIMEOUT_S * 1000
 
 
 def _may_fail_gated_io(gate: ErrorGate, *, applied_everywhere: bool) -> bool:

@@ -11,7 +11,7 @@ import stat
 import time
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 from mdcluster.core.model.array import Member, MemberState
@@ -47,8 +47,6 @@ class MemberRoles:
     reads: ReadPolicy
     bitmap: Bitmap
     bad_blocks: BadBlocks
-    # The writable members of the newest commit, which may not have been applied yet.
-    in_use: frozenset[DeviceId] | None = field(default=None, init=False)
 
     def attach(self, entry: Member, path: str) -> AttachedMember:
         """Attach a disk. An in-sync member gets its role now, and others later by `give_role`."""
@@ -58,7 +56,7 @@ class MemberRoles:
             self._detach(member_dir, number)
             self._wait_until_closed(path)
         if self.bitmap.slot is not None:
-            self.bitmap.slot.convert_format_on_member(path)
+            self.bitmap.slot.convert_format_on_member(entry.device, path)
         member = AttachedMember(
             entry, path, number, member_dir, committed_in_sync=entry.state is MemberState.IN_SYNC
         )
@@ -92,9 +90,7 @@ class MemberRoles:
         """Detach and attach a member, to give it an error gate or an empty bad block list. Writes
         are suspended meanwhile. If this daemon dies in between, the next daemon adds the member."""
         affected = member, *self.table.recovering_members
-        if self.table.is_last_in_sync_copy(member) or not all(
-            is_reachable(m.disk) for m in affected
-        ):
+        if self.table.is_last_in_sync_copy(member) or not all(map(self._answers, affected)):
             return
         with self.ranges.all_suspended():
             self.md.wait_until(
@@ -102,12 +98,16 @@ class MemberRoles:
             )
             if self.bitmap.slot is not None:
                 for one in affected:  # With a bad sector in its slot, a member could not return.
-                    self.bitmap.slot.convert_format_on_member(one.io_path)
+                    self.bitmap.slot.convert_format_on_member(one.device, one.io_path)
             with self._recovering_members_detached(other_than=[member]):
                 self._put_back(member)
             if member.device not in self.table.left_detached:
                 log.info("array %s: %s was attached again", self.md.name, member.path)
             self.admission.end_write_pending_while_suspended()
+
+    def _answers(self, member: AttachedMember) -> bool:
+        read = partial(is_reachable, member.disk)
+        return self.table.direct_io.read(member.device, member.path, read)
 
     @contextmanager
     def _recovering_members_detached(
@@ -138,7 +138,7 @@ class MemberRoles:
                 self._wait_until_closed(member.io_path)
                 self.add(member.entry, member.io_path)
             except DriverError as error:
-                if self.in_use is not None and member.device not in self.in_use:
+                if self.table.is_dropped(member.device):
                     self.table.left_detached |= {member.device}
                     self.table.was_degraded = True
                     self.reads.set_read_error_policy()
@@ -209,7 +209,7 @@ class MemberRoles:
         wanted = replace(entry, state=MemberState.RECOVERING) if entry.role >= 0 else entry
         if spare is None:
             if entry.bitmap_covered and self.bitmap.slot is not None:
-                self.bitmap.slot.merge_from_member(path)
+                self.bitmap.slot.merge_from_member(entry.device, path)
             with self.ranges.suspended_if_md_drains():
                 member = self.attach(wanted, path)
         else:

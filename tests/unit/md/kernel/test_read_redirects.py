@@ -49,7 +49,7 @@ class Rig:
         ]
         self.trusted, self.array = self.members[trusted], MagicMock()
         self.array.md.geometry, self.array.reads.is_postponed = geometry_of(state), False
-        self.array.roles.in_use = None
+        self.array.table.is_dropped = lambda _: False
         self.attach(self.members)
         self.restart_daemon()
 
@@ -61,7 +61,7 @@ class Rig:
         self.array.table.in_sync_members = members
 
     def commit(self, members):
-        self.array.roles.in_use = {member.device for member in members}
+        self.array.table.is_dropped = lambda device: device not in [m.device for m in members]
         self.redirects.committed(replace(self.state, members=tuple(m.entry for m in members)))
 
     @property

@@ -11,6 +11,7 @@ from mdcluster.core.model.array import ActiveSync, MemberState, Mismatch, SyncKi
 from mdcluster.core.rules.sync.bad_sectors import ranges_to_retry
 from mdcluster.md.kernel.bad_sectors import failed_reads, read_back
 from mdcluster.md.kernel.device.attached_member import AttachedMember
+from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.driver.members import Members
 from mdcluster.md.kernel.parts import roles, stale_marks
 from mdcluster.md.kernel.parts.bad_blocks import BadBlocks
@@ -395,7 +396,9 @@ def test_no_member_is_detached_if_one_could_not_read_its_bitmap_slot(recovery):
 
 def test_writes_wait_for_a_vanished_recovering_member_until_it_is_failed(recovery, monkeypatch):
     parts, good, target = recovery
-    members = Members(Mock(roles=parts, table=Mock(members={})), Mock(), Mock(), Mock())
+    table = MemberTable(Mock(), None)
+    parts.table.is_dropped = table.is_dropped
+    members = Members(Mock(roles=parts, table=table), Mock(), Mock(), Mock())
     state = array()
     entries = [replace(x, device=name) for x, name in zip(state.members, DISKS, strict=True)]
     commits = iter([replace(state, members=tuple(entries[:count])) for count in (2, 1)])
@@ -408,4 +411,4 @@ def test_writes_wait_for_a_vanished_recovering_member_until_it_is_failed(recover
     monkeypatch.setattr(parts, "add", add)
     monkeypatch.setattr(roles, "time", Mock(sleep=lambda _: members.committed(next(commits))))
     parts.reattach(good)
-    assert parts.in_use == {"good"} and target.device not in parts.table.members
+    assert table.is_dropped("target") and target.device not in parts.table.members

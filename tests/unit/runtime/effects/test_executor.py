@@ -311,8 +311,9 @@ async def test_effects_of_an_array_run_one_after_the_other(rig: Rig) -> None:
         first, UnblockMembers(ARRAY, (DEVICE,)), SampleMemberStates(ARRAY), ResumeWrites(ARRAY)
     )
     sampled = MemberStatesSampled(ARRAY, True, "")
-    second, then = apply(4)
-    rig.start(second)
+    await rig.driver.changed.wait()
+    (superseded, _), (second, then) = apply(3), apply(4)
+    rig.start(superseded, second)
     assert rig.events == []
     let.set()
     await rig.wait_for_events(then)
