@@ -342,7 +342,7 @@ class Reconciler:
         writer would repeat the re-add after its delay, and the sync's writes would wait for it."""
         for pipeline, state in self._commits.committed_arrays():
             job = self._syncs.jobs.get(state.uuid)
-            is_ending = job is not None and not job.done and state.sync is None
+            is_ending = job is not None and not (job.done or job.is_stalled) and state.sync is None
             if is_ending or self._commits.has_pending(pipeline, changes.ReAddMember):
                 return True
         return False

@@ -14,6 +14,7 @@ from mdcluster.core.writer import term
 from mdcluster.core.writer.commit import queues
 from mdcluster.core.writer.former_writers import FormerWriters
 from mdcluster.core.writer.sync import stuck
+from mdcluster.core.writer.sync.job import SyncJob
 from tests.scenarios.planted.check import assert_caught
 
 _SEND, _ON_TRANSFER = Reporter._send, Election.on_transfer
@@ -82,6 +83,7 @@ BUGS = {
         "transfer-hung-level-9",
     ),
     "a hung sync keeps the role": (stuck, "STALLED_MAX_MS", 10**9, "hung-sync-yields"),
+    "a transfer awaits the end of a hung sync": (SyncJob, "is_stalled", False, "hung-sync-ends"),
     "a claim begins behind a closed gate": (
         queues,
         "_CLAIMS_OR_ERASES",
