@@ -40,7 +40,7 @@ AREAS = {
     "disks": Area(
         "bad_disks last_copy medium_errors hanging_disks pulled_disks thin_pool flush plain_md "
         "md_state write_cache "
-        "storage_test",
+        "storage_test re_add_faults",
         "test_medium_errors.py::test_a_repair_and_a_replacement_lose_neither_sector[6.1-1]",
     ),
     "changes": Area(

@@ -1,6 +1,7 @@
 """The daemons' logs, and the state that explains a failure."""
 
 import json
+import re
 import signal
 from contextlib import suppress
 
@@ -84,5 +85,5 @@ def _blocked_tasks(rig, host):
 
 
 def _on_one_line(task):
-    name, *frames = task.splitlines()
-    return f"{name}: {' < '.join(frame.split()[-1].partition('+')[0] for frame in frames if frame)}"
+    functions = re.findall(r"(\S+)\+0x", task)
+    return f"{task.splitlines()[0]}: {' < '.join(functions)}"
