@@ -3,6 +3,7 @@
 It may if error gates work, preempted writes can be found, and it has passed the self-test. The
 answer only decides on new starts, so it never stops an array. The self-test runs in another process
 while the daemon does its usual work. A test that could not finish is repeated, however often.
+The devices of a killed test are removed, also if the kernel needs no further test.
 """
 
 import asyncio
@@ -19,6 +20,7 @@ from mdcluster.daemon.checks.kernel import ROOT, failed_self_test
 from mdcluster.host.blockdev import read_attribute
 from mdcluster.host.programs import normal_priority_prefix
 from mdcluster.md.kernel.linux.preemption import require_visible_tasks
+from mdcluster.md.kernel.selftest.leftovers import has_leftovers
 from mdcluster.md.kernel.selftest.record import SelfTestRecord, read_record
 from mdcluster.md.kernel.selftest.start_trial import KernelStartTrial
 from mdcluster.md.results import DriverError
@@ -32,6 +34,8 @@ PERIOD_S: Final = 10.0
 UNFIT_PERIOD_S: Final = 2.0
 LOOK_DEADLINE_MS: Final = 10_000
 TEST_LIMIT_S: Final = 600.0
+STOP_WAIT_S: Final = 10.0
+"""How long a stopping daemon lets the running check end. A restart must not take much longer."""
 RETRY_MIN_MS: Final = 2000
 RETRY_MAX_MS: Final = 300_000
 WORKER: Final = (sys.executable, "-P", "-m", "mdcluster.md.kernel.selftest.worker")
@@ -49,6 +53,7 @@ class KernelFitness:
         self._has_passed = False  # The pass counts even if the state directory cannot store it.
         self._untested_because = TESTING
         self._next_test_ms, self._retry_ms = 0, RETRY_MIN_MS
+        self._may_have_leftovers = True
         if not is_needed:
             self.looked.set()
             self.settled.set()
@@ -64,6 +69,17 @@ class KernelFitness:
                 await self._test()
                 await self._look()
             self.settled.set()
+            if self._may_have_leftovers and not needs_test and boottime_ms() >= self._next_test_ms:
+                await self._remove_leftovers()
+
+    async def _remove_leftovers(self) -> None:
+        with suppress(IoTimeoutError):
+            found = await self._workers.run("the kernel", LOOK_DEADLINE_MS, has_leftovers)
+            self._may_have_leftovers = found
+            if found:
+                log.info("removing the devices of a killed self-test")
+                await _run_worker()
+                self._back_off()
 
     async def _look(self) -> bool:
         """Update `problem`, and return whether only a self-test is missing."""
@@ -92,7 +108,7 @@ class KernelFitness:
 
     async def _test(self) -> None:
         log.info("running the self-test on Linux %s", os.uname().release)
-        why = await _run_worker(self._state_dir)
+        why = await _run_worker(str(self._state_dir))
         self._has_passed = why is None
         if why is None:
             log.info("this kernel has passed the self-test")
@@ -101,6 +117,9 @@ class KernelFitness:
             f"the kernel's self-test did not finish ({why}); the daemon will repeat it, or run "
             "mdclusterd --self-test"
         )
+        self._back_off()
+
+    def _back_off(self) -> None:
         self._next_test_ms = boottime_ms() + self._retry_ms
         self._retry_ms = doubled(self._retry_ms, RETRY_MAX_MS)
 
@@ -119,12 +138,12 @@ def _clear_queue_timeout(root: Path) -> None:
         log.warning("%s: changed from %s to 0, which error gates need", name, value)
 
 
-async def _run_worker(state_dir: Path) -> str | None:
+async def _run_worker(*arguments: str) -> str | None:
     """Return why the test did not pass, or None if it did."""
     prefix = normal_priority_prefix(sys.executable, os.environ.get("PATH", os.defpath))
     try:
         process = await asyncio.create_subprocess_exec(
-            *(*prefix, *WORKER, str(state_dir)),
+            *(*prefix, *WORKER, *arguments),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             process_group=0,  # Ctrl-C on the daemon's terminal is only for the daemon.
@@ -138,6 +157,11 @@ async def _run_worker(state_dir: Path) -> str | None:
             if line := await process.stdout.readline():
                 return line.decode(errors="replace").strip()
             code = await process.wait()
+    except asyncio.CancelledError:
+        with suppress(ProcessLookupError, TimeoutError):
+            process.terminate()
+            await asyncio.wait_for(process.wait(), STOP_WAIT_S)
+        raise
     except TimeoutError:
         with suppress(ProcessLookupError):
             process.kill()

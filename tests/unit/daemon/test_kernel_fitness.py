@@ -60,10 +60,35 @@ async def host(tmp_path, monkeypatch):
     quick = {"PERIOD_S": 0.01, "UNFIT_PERIOD_S": 0.01, "RETRY_MIN_MS": 1, "RETRY_MAX_MS": 1}
     for name, value in {"ROOT": tmp_path, "WORKER": ("sh", "-c", WORKER), **quick}.items():
         monkeypatch.setattr(module, name, value)
+    monkeypatch.setattr(module, "has_leftovers", (tmp_path / "leftover").exists)
     monkeypatch.setattr(KernelStartTrial, "load_gates", made.load_gates)
     yield made
     for task in made.tasks:
         task.cancel()
+    await asyncio.gather(*made.tasks, return_exceptions=True)
+
+
+async def test_a_killed_tests_devices_are_removed_although_the_kernel_has_passed(host, monkeypatch):
+    monkeypatch.setattr(module, "WORKER", ("sh", "-c", WORKER, str(host.root)))
+    write_record(host.root, PASS)
+    (leftover := host.root / "leftover").touch()
+    fitness = host.start_daemon()
+    assert await fitness.start_problem() is None
+    host.let_test('test $# = 0 && test "$(wc -l <runs)" = 2 && rm leftover')
+    await wait_until(lambda: not leftover.exists())
+
+
+async def test_a_stopping_daemon_lets_the_test_remove_its_devices(host):
+    host.start_daemon()
+    host.let_test(
+        "trap 'sleep 0.1; rm device; exit' TERM; touch device; while sleep 0.01; do :; done"
+    )
+    await wait_until((host.root / "device").exists)
+    for _ in range(20):  # asyncio kills a process whose pipes it has yet to connect.
+        await asyncio.sleep(0)
+    host.tasks[0].cancel()
+    await asyncio.wait(host.tasks)
+    assert not (host.root / "device").exists()
 
 
 async def test_a_new_kernel_is_tested_once_before_its_first_start(host):

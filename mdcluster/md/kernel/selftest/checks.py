@@ -6,7 +6,9 @@ touch nothing else. A daemon runs them once for each kernel (`daemon/monitors/ke
 
 import json
 import os
+import signal
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -38,7 +40,7 @@ from mdcluster.md.kernel.selftest.fixtures import (
     run_tool,
     trial_state,
 )
-from mdcluster.md.kernel.selftest.leftovers import remove_leftovers
+from mdcluster.md.kernel.selftest.leftovers import REMOVAL_LIMIT_S, remove_leftovers
 from mdcluster.md.kernel.selftest.record import SelfTestRecord, running_kernel, write_record
 from mdcluster.md.kernel.sync.operation import KernelSync
 from mdcluster.md.results import ArrayBusyError, DriverError
@@ -92,17 +94,39 @@ def self_test() -> Iterator[CheckOutcome]:
     if why := _missing_prerequisite():
         yield CheckOutcome("ground", False, why)
         return
-    start_call(_try_removing_leftovers).wait(CHECK_LIMIT_S)
-    for name, check, gated in CHECKS:
-        outcome = _run_with_timeout(name, check, gated=gated)
-        yield outcome
-        if isinstance(outcome, HungOutcome):
-            return
+    with _deferring_stop_signals() as stop:
+        clean_up()
+        for name, check, gated in CHECKS:
+            if stop.is_set():
+                yield CheckOutcome(name, False, "the test was interrupted")
+                return
+            outcome = _run_with_timeout(name, check, gated=gated)
+            yield outcome
+            if isinstance(outcome, HungOutcome):
+                return
 
 
-def _try_removing_leftovers() -> None:
-    with suppress(DriverError, OSError, ValueError):  # Another test may be removing them too.
-        remove_leftovers()
+def clean_up() -> None:
+    """Remove the devices of killed tests. Any that stay do not disturb a new test."""
+
+    def remove() -> None:
+        with suppress(DriverError, OSError):  # Another test may be removing them too.
+            remove_leftovers()
+
+    start_call(remove).wait(REMOVAL_LIMIT_S)
+
+
+@contextmanager
+def _deferring_stop_signals() -> Iterator[threading.Event]:
+    """Let the running check end and remove its devices. Only the main thread can take signals."""
+    stop, is_main = threading.Event(), threading.current_thread() is threading.main_thread()
+    numbers = (signal.SIGTERM, signal.SIGINT) if is_main else ()
+    before = {number: signal.signal(number, lambda *_: stop.set()) for number in numbers}
+    try:
+        yield stop
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 def record_verdict(state_dir: Path, outcomes: Sequence[CheckOutcome]) -> None:

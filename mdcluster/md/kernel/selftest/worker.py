@@ -1,4 +1,5 @@
 """The process in which a daemon runs the self-test. Its argument is the state directory.
+Without one, it only removes the devices of killed tests.
 
 It prints the first check that did not pass, if any. The test needs a process of its own, because
 its threads can sleep on a trial array for ever.
@@ -8,7 +9,7 @@ import logging
 import sys
 from pathlib import Path
 
-from mdcluster.md.kernel.selftest.checks import passed, record_verdict, self_test
+from mdcluster.md.kernel.selftest.checks import clean_up, passed, record_verdict, self_test
 
 
 def main(state_dir: Path) -> int:
@@ -24,4 +25,6 @@ def main(state_dir: Path) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1])))
+    if sys.argv[1:]:
+        sys.exit(main(Path(sys.argv[1])))
+    clean_up()

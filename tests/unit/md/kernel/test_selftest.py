@@ -1,6 +1,7 @@
 """Tests of the self-test's reporting. `tests/vm/test_selftest.py` runs it on real kernels."""
 
 import json
+import signal
 from contextlib import contextmanager
 
 import pytest
@@ -43,6 +44,17 @@ def test_json_names_the_kernel() -> None:
 )
 def test_every_check_must_pass(outcomes: list[CheckOutcome], good: bool) -> None:
     assert passed(outcomes) is good
+
+
+def test_a_stop_signal_ends_the_test_after_its_check_and_is_no_pass(monkeypatch) -> None:
+    def signalled(name: str, check: checks.Check, *, gated: bool) -> CheckOutcome:
+        signal.raise_signal(signal.SIGTERM)
+        return CheckOutcome(name, True, "")
+
+    monkeypatch.setattr(checks, "_missing_prerequisite", lambda: None)
+    monkeypatch.setattr(checks, "remove_leftovers", lambda: None)
+    monkeypatch.setattr(checks, "_run_with_timeout", signalled)
+    assert [outcome.passed for outcome in checks.self_test()] == [True, False]
 
 
 def test_a_check_that_hangs_is_the_last(monkeypatch: pytest.MonkeyPatch) -> None:
