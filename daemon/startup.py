@@ -42,11 +42,12 @@ from mdcluster.daemon.timings import current_hello, starting_timing, with_live_t
 from mdcluster.fence.process import ProcessLock, is_only_daemon
 from mdcluster.fence.watchdog.device import NoWatchdog, Watchdog, configured_watchdog
 from mdcluster.handlers.snapshots import inherit_arrays
+from mdcluster.host import earlier_writes, helper
 from mdcluster.md.driver import Driver
-from mdcluster.md.kernel.linux import helper
 from mdcluster.md.open import OpenedDriver, may_lose_bits, open_driver
 from mdcluster.md.results import DriverError
 from mdcluster.members.discovery.path_cache import PATH_CACHE_FILE
+from mdcluster.members.disks.earlier import EarlierArrayWrites
 from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.ownership import OwnerCheck
 from mdcluster.members.sector_backups import SectorBackups
@@ -118,13 +119,13 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     settings, cleanup = live.settings, _Cleanup()
     uuid, store, lease_before_ms = _open_state_dir(owned, settings, cleanup)
     watchdog = configured_watchdog(settings.fence.watchdog, settings.timing)
-    owned.callback(cleanup.close_watchdog, watchdog, settings.driver.kind)
+    owned.callback(cleanup.close_watchdog, watchdog, settings)
     gate, ownership = WriteGate(), OwnerCheck()
     here_alone = partial(is_only_daemon, settings.paths.lock_dir, uuid)
     opened_driver = open_driver(settings, gate.check, here_alone, ownership.before_write)
     driver, me = opened_driver.driver, Incarnation(uuid, opened_driver.boot_id)
     if driver.outlives_daemon:
-        owned.enter_context(helper.helper_process())
+        owned.enter_context(helper.helper_process(settings.paths.run_dir))
         owned.enter_context(lending_priority())
     else:  # Embedded arrays end with this process, so a free `ProcessLock` proves they are gone.
         lock = ProcessLock.acquire(settings.paths.lock_dir, me)
@@ -136,13 +137,14 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     driver.spare_steady_arrays(me)
     inherited = await inherit_arrays(driver, known)
     _refuse_unknown_arrays(settings, driver)
+    earlier = EarlierArrayWrites(state.uuid for state in known)
     config = _node_config(
         live,
         me,
         store,
         opened_driver,
         inherited,
-        lambda: disks.arrays_being_written(),  # noqa: PLW0108
+        lambda: [*disks.arrays_being_written(), *earlier.arrays()],
     )
     node = Node(config, _stored_state(store, lease_before_ms), boottime_ms())
     _warn_of_useless_hold(config, node.stable_state.cluster)
@@ -194,7 +196,9 @@ async def open_core(owned: AsyncExitStack, live: LiveConfig) -> Core:
     starts_md_writable = settings.driver.kind == "kernel" and not live.config.own_node.spectator
     fitness = KernelFitness(settings.paths, is_needed=starts_md_writable)
     if starts_md_writable:
-        owned.callback(start_monitor("kernel monitor", fitness.watch).cancel)
+        monitor = start_monitor("kernel monitor", fitness.watch)
+        owned.push_async_callback(asyncio.wait, [monitor])  # A self-test removes its devices.
+        owned.callback(monitor.cancel)
     parts = node, runtime, journal, history, driver, disks, ownership, fitness
     return Core(store, lease_before_ms, *parts, known, inherited, watchdog)
 
@@ -405,19 +409,22 @@ class _Cleanup:
 
     def __init__(self) -> None:
         self.runtime: Runtime | None = None  # None if start-up fails before the runtime exists
-        self._io_drained = True
+        self._io_drained = self._is_driver_closed = True
 
     async def close_devices(self, driver: Driver, disks: MemberDisks) -> None:
         """Disconnect the driver's clients, and wait until no device I/O is in flight."""
-        self._io_drained = False
+        self._io_drained = self._is_driver_closed = False
         try:
             async with asyncio.timeout(CLOSE_DEADLINE_S):
                 await driver.close()
+                self._is_driver_closed = True
                 await disks.workers.wait_idle()
             self._io_drained = True
         except TimeoutError:
             what = f"I/O to a device has not completed within {CLOSE_DEADLINE_S:g} s"
-            log.error("%s; keeping the process lock until exit", what)
+            left = "it stays with the helper process, and delays no new daemon"
+            then = left if driver.outlives_daemon else "keeping the process lock until exit"
+            log.error("%s; %s", what, then)
 
     async def write_leave_records(self, store: Store, disks: MemberDisks) -> None:
         runtime = self.runtime
@@ -429,11 +436,17 @@ class _Cleanup:
         ):
             await write_leave_records(runtime.leave_records, store, disks)
 
-    def close_watchdog(self, watchdog: Watchdog | NoWatchdog, driver_kind: str) -> None:
+    def close_watchdog(self, watchdog: Watchdog | NoWatchdog, settings: Settings) -> None:
         """Disarm the watchdog only if this host can no longer write. Embedded arrays end with their
-        last I/O, but kernel arrays keep running unless the core reports that none is left."""
-        ended = driver_kind == "embedded" or watchdog.may_disarm
-        watchdog.close(stop=self._io_drained and ended)
+        last I/O, but kernel arrays keep running unless the core reports that none is left.
+        Their helper process is dead by now, so a read that hangs there cannot lead to a write."""
+        if settings.driver.kind == "embedded":
+            watchdog.close(stop=self._io_drained)
+            return
+        is_harmless = self._io_drained or (
+            self._is_driver_closed and not earlier_writes.is_any_left(settings.paths.run_dir)
+        )
+        watchdog.close(stop=is_harmless and watchdog.may_disarm)
 
     def release_state_lock(self, lock: StateLock) -> None:
         if has_writes_in_flight():

@@ -1,14 +1,16 @@
 """The SCSI and NVMe commands for which Linux has no ioctl. They block, or raise OSError."""
 
-import ctypes
 import errno
 import fcntl
 import struct
 import time
 
+from mdcluster.host import disk_io
+
 RESPONSE_BYTES = 32 * 1024
 SG_IO = 0x2285
 SG_HEADER = struct.Struct("@iiBBHIPPPIIiPBBBBHHiII0P")
+_SG_POINTER_OFFSETS = [struct.calcsize(f"@iiBBHI{count}P") for count in range(3)]
 SG_NO_DATA, SG_TO_DEVICE, SG_FROM_DEVICE = -1, -2, -3
 # The positions in `SG_HEADER` of the target, host and driver statuses.
 SG_STATUS_INDEXES = (13, 17, 18)
@@ -16,6 +18,7 @@ REPORT_CAPABILITIES = 2
 NVME_IOCTL_ID = 0x4E40
 NVME_IOCTL_IO_CMD = 0xC0484E43
 NVME_COMMAND = struct.Struct("=BBHIIIQQII6III")
+_NVME_POINTER_OFFSET = 24
 _NVME_IOCTL_ADMIN_CMD = 0xC0484E41
 _NVME_IDENTIFY = 0x06
 RESCAP = 31  # the offset of the reservation capabilities in Identify Namespace
@@ -91,19 +94,17 @@ def _scsi_command(
     fd: int, name: str, request: bytes, direction: int, payload: bytes, timeout_s: int
 ) -> bytes:
     """No attempt begins after `timeout_s`. With 0, each has the kernel's limit of 60 s."""
-    command = ctypes.create_string_buffer(request, len(request))
-    data = ctypes.create_string_buffer(payload, len(payload))
-    end_s = time.monotonic() + timeout_s
+    fields = ord("S"), direction, len(request), _SENSE_BYTES, 0, len(payload), 0, 0, 0
+    header = SG_HEADER.pack(*fields, 1000 * timeout_s, *[0] * 12)
+    buffers = dict(zip(_SG_POINTER_OFFSETS, (payload, request, bytes(_SENSE_BYTES)), strict=True))
+    end_s, writes = time.monotonic() + timeout_s, direction == SG_TO_DEVICE
     for _ in range(COMMAND_ATTEMPTS):
-        sense = ctypes.create_string_buffer(_SENSE_BYTES)
-        where = map(ctypes.addressof, (data, command, sense))
-        fields = ord("S"), direction, len(command), len(sense), 0, len(data), *where
-        header = bytearray(SG_HEADER.pack(*fields, 1000 * timeout_s, *[0] * 12))
-        fcntl.ioctl(fd, SG_IO, header)
-        if not any(SG_HEADER.unpack(header)[index] for index in SG_STATUS_INDEXES):
-            return data.raw
-        key_at = 1 if sense.raw[0] & 0x7F in _DESCRIPTOR_SENSE_FORMATS else 2
-        if sense.raw[key_at] & 0x0F == _ILLEGAL_REQUEST:
+        answer, left = disk_io.command(fd, SG_IO, header, buffers, writes=writes)[1:]
+        data, sense = left[0], left[2]
+        if not any(SG_HEADER.unpack(answer)[index] for index in SG_STATUS_INDEXES):
+            return data
+        key_at = 1 if sense[0] & 0x7F in _DESCRIPTOR_SENSE_FORMATS else 2
+        if sense[key_at] & 0x0F == _ILLEGAL_REQUEST:
             raise UnsupportedCommandError(errno.EIO, f"{name} has failed")
         if timeout_s and time.monotonic() >= end_s:
             break
@@ -111,16 +112,17 @@ def _scsi_command(
 
 
 def _nvme_feature(fd: int, opcode: int, selector: int, value: int) -> int | None:
-    command = bytearray(NVME_COMMAND.pack(opcode, *[0] * 9, selector, value, *[0] * 6))
-    status = fcntl.ioctl(fd, _NVME_IOCTL_ADMIN_CMD, command)
-    return int(NVME_COMMAND.unpack(command)[-1]) if status == 0 else None
+    command = NVME_COMMAND.pack(opcode, *[0] * 9, selector, value, *[0] * 6)
+    status, answer, _ = disk_io.command(fd, _NVME_IOCTL_ADMIN_CMD, command, {})
+    return int(NVME_COMMAND.unpack(answer)[-1]) if status == 0 else None
 
 
 def _nvme_read(
     fd: int, ioctl: int, opcode: int, length_bytes: int, dwords: tuple[int, int]
 ) -> bytes | None:
     """Send a command with these dwords 10 and 11. Return None if the controller refuses it."""
-    data, namespace = ctypes.create_string_buffer(length_bytes), fcntl.ioctl(fd, NVME_IOCTL_ID)
-    head = opcode, 0, 0, namespace, 0, 0, 0, ctypes.addressof(data), 0, len(data)
-    status = fcntl.ioctl(fd, ioctl, bytearray(NVME_COMMAND.pack(*head, *dwords, *[0] * 6)))
-    return data.raw if status == 0 else None
+    head = opcode, 0, 0, fcntl.ioctl(fd, NVME_IOCTL_ID), 0, 0, 0, 0, 0, length_bytes
+    command = NVME_COMMAND.pack(*head, *dwords, *[0] * 6)
+    buffers = {_NVME_POINTER_OFFSET: bytes(length_bytes)}
+    status, _, (data,) = disk_io.command(fd, ioctl, command, buffers)
+    return data if status == 0 else None

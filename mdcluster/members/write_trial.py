@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
+from mdcluster.host import disk_io
 from mdcluster.host.blockdev import read_attribute, sysfs_dir
 from mdcluster.metadata.device import open_direct
 
@@ -55,4 +56,4 @@ def _write_nothing(path: str) -> None:
     try:
         os.pwrite(fd, b"", 0)
     finally:
-        os.close(fd)
+        disk_io.close(fd)

@@ -20,6 +20,7 @@ from contextlib import suppress
 from typing import Final, Self, TypeVar
 from uuid import uuid4
 
+from mdcluster.host import disk_io
 from mdcluster.metadata import errors
 from mdcluster.metadata.own_writes import write_in_flight
 from mdcluster.metadata.superblock import BLOCK
@@ -52,11 +53,11 @@ def open_direct(path: str, flags: int) -> tuple[int, bool]:
     """Open with O_DIRECT if supported (not on tmpfs). Return the fd and whether it is direct."""
     flags |= os.O_CLOEXEC | os.O_NONBLOCK  # Without O_NONBLOCK, opening a FIFO would hang.
     try:
-        return os.open(path, flags | os.O_DIRECT), True
+        return disk_io.open_disk(path, flags | os.O_DIRECT), True
     except OSError as exc:
         if exc.errno not in _NO_DIRECT_IO_ERRNOS:
             raise
-    return os.open(path, flags), False
+    return disk_io.open_disk(path, flags), False
 
 
 def open_without_udev(path: str, flags: int) -> tuple[int, bool]:
@@ -135,7 +136,7 @@ class _Device:
     def close(self) -> None:
         fd, self._fd = self._fd, -1
         if fd >= 0:
-            os.close(fd)
+            disk_io.close(fd)
 
     def _require_size(self, end_bytes: int, location: errors.DeviceLocation) -> None:
         if end_bytes > self.size_bytes:
@@ -233,7 +234,7 @@ class DeviceReader(_Device):
                 if not self.uses_direct_io:
                     os.posix_fadvise(self._fd, offset_bytes, length_bytes, os.POSIX_FADV_DONTNEED)
                 while len(parts) < length_bytes:
-                    done = os.preadv(self._fd, [buffer], offset_bytes + len(parts))
+                    done = disk_io.pread_into(self._fd, buffer, offset_bytes + len(parts))
                     parts += buffer[:done]
                     if done % BLOCK or not done:  # A short read means the end of an image file.
                         break
@@ -290,7 +291,7 @@ class DeviceWriter(_Device):
             self._check_write_allowed()
             try:
                 with view[done:] as rest:
-                    step = os.pwrite(self._fd, rest, offset_bytes + done)
+                    step = disk_io.pwrite(self._fd, rest, offset_bytes + done)
             except OSError as exc:
                 raise _device_error(location.offset_by(done), "write", exc) from exc
             if step % unit_bytes or not step:

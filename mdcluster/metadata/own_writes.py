@@ -3,10 +3,15 @@
 A write can hang for minutes and still land. The next daemon knows nothing of it, and would let
 hosts write newer data to the same sectors. A daemon therefore keeps its state directory locked
 while a write is in flight. The kernel frees that lock only when the last thread has returned.
+
+A daemon with a helper process makes no write itself, and its successor knows of the helper's writes
+(`host/earlier_writes.py`).
 """
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+from mdcluster.host import helper
 
 _writes: set[object] = set()
 
@@ -22,4 +27,4 @@ def write_in_flight() -> Iterator[None]:
 
 
 def has_writes_in_flight() -> bool:
-    return bool(_writes)
+    return bool(_writes) and not helper.is_used()

@@ -110,7 +110,7 @@ def _stand_ins(base: Path) -> dict[str, object]:
         "md.open.KernelDriver": partial(KernelDriver, sysfs_root=base / "sys"),
         "daemon.monitors.kernel_fitness.KernelFitness._examine": lambda _: SelfTestRecord("", None),
         "md.kernel.driver.arrays.remove_unused_gates": lambda: None,
-        "md.kernel.linux.helper._helpers": [],
+        "host.helper._helpers": [],
         "md.kernel.linux.dm.open_control": Mock(side_effect=DmError("control", OSError())),
         "daemon.monitors.fail_fast.limit_queueing": lambda *_: None,
         "daemon.monitors.cpu_demand.SMALL_HOST_CPUS": 1 << 20,

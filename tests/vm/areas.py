@@ -61,7 +61,7 @@ AREAS = {
     ),
     "host": Area(
         "boot setup package systemd hosts hosts_reservations hosts_watchdog unit_templates udev "
-        "cures shutdown doctor_fix debian13",
+        "cures shutdown doctor_fix debian13 hung_restart",
         "test_boot.py::test_recipe[6.12]",
     ),
     "upgrade": Area(

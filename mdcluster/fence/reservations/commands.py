@@ -8,7 +8,6 @@ device-mapper drops the abort of a preemption and unregisters all paths if one p
 """
 
 import errno
-import fcntl
 import hashlib
 import mmap
 import os
@@ -28,10 +27,9 @@ from mdcluster.fence.reservations.status import (
     scsi_lacks_all_registrants,
     scsi_status,
 )
-from mdcluster.host import blockdev, multipathd
+from mdcluster.host import blockdev, disk_io, multipathd
 from mdcluster.host.caches.disks import switch_off
 from mdcluster.host.caches.verdict import CacheState
-from mdcluster.host.files import open_fd
 from mdcluster.host.passthrough import COMMAND_ATTEMPTS, reserve_in
 
 IOC_PR_REGISTER = 0x401870C8
@@ -164,7 +162,7 @@ class Lun:
         """Return whether a reservation prevents this host from reading the device."""
         with _open(self.path, os.O_DIRECT) as fd, mmap.mmap(-1, 4096) as block:
             try:
-                has_size = os.preadv(fd, [block], 0) > 0
+                has_size = disk_io.pread_into(fd, block, 0) > 0
             except OSError as error:
                 if error.errno == errno.EBADE:
                     return True
@@ -185,7 +183,7 @@ class Lun:
             if blockdev.read_attribute(disk, "queue/write_cache") != "write back":
                 try:
                     for rescan in disk.glob("device/rescan"):
-                        rescan.write_text("1")
+                        disk_io.write_attribute(rescan, "1")
                 except OSError as error:
                     raise ReservationError(f"{self.path}: rescan: {error.strerror}") from None
 
@@ -208,7 +206,7 @@ class Lun:
     def _command(self, request: int, argument: bytes) -> bool:
         with _open(self.path) as fd:
             for _ in range(COMMAND_ATTEMPTS):
-                status: int = fcntl.ioctl(fd, request, bytearray(argument))
+                status, *_ = disk_io.command(fd, request, argument, {}, writes=True)
                 if status == 0 or status & 0xFF in CONFLICT_STATUSES:
                     return status == 0
         raise ReservationError(
@@ -224,7 +222,7 @@ def _is_nvme(path: str) -> bool:
 @contextmanager
 def _open(path: str, flags: int = 0) -> Iterator[int]:
     try:
-        with open_fd(path, os.O_RDONLY | os.O_NONBLOCK | flags) as fd:
+        with disk_io.opened(path, os.O_RDONLY | os.O_NONBLOCK | flags) as fd:
             yield fd
     except OSError as error:
         unsupported = error.errno in (errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)

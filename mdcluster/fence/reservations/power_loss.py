@@ -4,8 +4,7 @@ import os
 from enum import Enum, auto
 
 from mdcluster.fence.reservations.commands import Lun, ReservationError
-from mdcluster.host import blockdev
-from mdcluster.host.files import open_fd
+from mdcluster.host import blockdev, disk_io
 from mdcluster.host.passthrough import REPORT_CAPABILITIES, RESCAP, identify_namespace, reserve_in
 
 
@@ -33,7 +32,7 @@ def key_persistence(path: str) -> KeyPersistence:
         first = Lun(path).paths()[0].path
         if (device := blockdev.sysfs_dir(first)) is None:
             return KeyPersistence.UNKNOWN
-        with open_fd(first, os.O_RDONLY | os.O_NONBLOCK) as fd:
+        with disk_io.opened(first, os.O_RDONLY | os.O_NONBLOCK) as fd:
             return _of_nvme(fd) if device.name.startswith("nvme") else _of_scsi(fd)
     except (OSError, ReservationError):
         return KeyPersistence.UNKNOWN

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from mdcluster.host import disk_io
 from mdcluster.host.blockdev import read_attribute, write_cache_mode
 from mdcluster.host.caches import nvme, scsi
 from mdcluster.host.caches.verdict import CacheState
@@ -63,7 +64,7 @@ def _switch_virtio(disk: Path, *, trial: bool) -> CacheState:
     if trial:
         return CacheState.SWITCHED_OFF
     with _opened(disk) as fd:
-        os.fsync(fd)  # Linux sends no flush after the switch.
+        disk_io.fsync(fd)  # Linux sends no flush after the switch.
     attribute.write_text("write through\n")
     is_off = read_attribute(disk, "cache_type") == "write through"
     return CacheState.SWITCHED_OFF if is_off else CacheState.KEPT_ON
@@ -72,11 +73,11 @@ def _switch_virtio(disk: Path, *, trial: bool) -> CacheState:
 @contextmanager
 def _opened(device: Path) -> Iterator[int]:
     """Open it for reading only, because udev probes a disk that a writer has closed."""
-    fd = os.open(DEV / device.name, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    fd = disk_io.open_disk(DEV / device.name, os.O_RDONLY | os.O_NONBLOCK)
     try:
         number = os.fstat(fd).st_rdev
         if f"{os.major(number)}:{os.minor(number)}" != read_attribute(device, "dev"):
             raise OSError(errno.ENODEV, "the name belongs to another device")
         yield fd
     finally:
-        os.close(fd)
+        disk_io.close(fd)

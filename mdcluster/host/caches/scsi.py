@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.host import passthrough
+from mdcluster.host import disk_io, passthrough
 from mdcluster.host.blockdev import read_attribute, write_cache_mode
 from mdcluster.host.caches.verdict import CacheState
 from mdcluster.host.passthrough import SCSI_TIMEOUT_S, UnsupportedCommandError
@@ -89,7 +89,7 @@ def _is_overridden(disk: Path, fd: int) -> bool:
     sysfs does not show the override, but a rescan leaves it in place (sd.c, sd_read_cache_type).
     A rescan also finds no cache if the disk is write-protected, or has stopped answering.
     """
-    (disk / "device/rescan").write_text("1")
+    disk_io.write_attribute(disk / "device/rescan", "1")
     if _gets_flushes(disk) or read_attribute(disk, "ro") == "1":
         return False
     page = _read_page(fd, _CURRENT)
@@ -103,15 +103,15 @@ def _end_unsupported_fua(disk: Path, page: _Page) -> None:
         return
     for attribute in disk.glob("device/scsi_disk/*/cache_type"):
         with suppress(OSError):  # The override ends even if the disk refuses the command.
-            attribute.write_text("write through\n")
-    (disk / "device/rescan").write_text("1")
+            disk_io.write_attribute(attribute, "write through\n")
+    disk_io.write_attribute(disk / "device/rescan", "1")
 
 
 def _keep_flushes(disk: Path) -> None:
     """A disk without a size is left alone, because only a write-through disk gets its rescan."""
     if read_attribute(disk, "size") != "0":
         for attribute in disk.glob("device/scsi_disk/*/cache_type"):
-            attribute.write_text("temporary write back\n")
+            disk_io.write_attribute(attribute, "temporary write back\n")
 
 
 def _may_change(fd: int) -> bool:

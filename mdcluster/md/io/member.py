@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any, Final
 
+from mdcluster.host import disk_io
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.md.io.aio import AioTransfer
 from mdcluster.md.io.buffers import aligned_buffer
@@ -409,7 +410,7 @@ def probe_align(fd: int) -> int:
     buffer = aligned_buffer(2 * ALIGN_MAX_BYTES)
     for align_bytes in (SECTOR, ALIGN_MAX_BYTES):
         try:
-            os.preadv(fd, [buffer[align_bytes : 2 * align_bytes]], align_bytes)
+            disk_io.pread_into(fd, buffer[align_bytes : 2 * align_bytes], align_bytes)
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
@@ -421,7 +422,7 @@ def probe_align(fd: int) -> int:
 def read_all(fd: int, buffer: memoryview, offset_bytes: int, path: str) -> None:
     done = 0
     while done < len(buffer):
-        count = os.preadv(fd, [buffer[done:]], offset_bytes + done)
+        count = disk_io.pread_into(fd, buffer[done:], offset_bytes + done)
         if count == 0:
             raise OSError(errno.EIO, f"was truncated at byte {offset_bytes + done}", path)
         done += count
@@ -432,7 +433,8 @@ def write_all(fd: int, data: memoryview, offset_bytes: int, durable: bool, path:
     flags = getattr(os, "RWF_DSYNC", None) if durable else 0
     done = 0
     while done < len(data):
-        count = os.pwritev(fd, [data[done:]], offset_bytes + done, flags or 0)
+        rest, at = data[done:], offset_bytes + done
+        count = os.pwritev(fd, [rest], at, flags) if flags else disk_io.pwrite(fd, rest, at)
         if count == 0:
             raise OSError(errno.EIO, f"short write at byte {offset_bytes + done}", path)
         done += count

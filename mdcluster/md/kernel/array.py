@@ -26,6 +26,7 @@ from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.core.rules.copies.reads import distrusted, passed_over
 from mdcluster.core.rules.copies.records import Copies
+from mdcluster.host import helper, syscalls
 from mdcluster.host.blockdev import read_attribute
 from mdcluster.host.devnames import kernel_names
 from mdcluster.md.kernel.device import deletion
@@ -43,7 +44,6 @@ from mdcluster.md.kernel.device.takeover_file import TakeoverFile
 from mdcluster.md.kernel.device.takeover_state import TakeoverState
 from mdcluster.md.kernel.error_gates.gates import ErrorGates
 from mdcluster.md.kernel.error_gates.state import GatePolicy, GatePosition
-from mdcluster.md.kernel.linux import helper, syscalls
 from mdcluster.md.kernel.linux.ioctl import MdDevice
 from mdcluster.md.kernel.linux.sysfs import SYS, ArrayDir, MemberDir, SysfsError, write_attribute
 from mdcluster.md.kernel.parts.admission import WriteAdmission, WritesBlockedError
@@ -481,7 +481,8 @@ class KernelArray:
         self.stale_marks.take_over(has_no_marks=notes.has_no_marks and not notes.full_sync)
         self.md.rejects_writes = not self.md.read_only and self.md.dir.state == "readonly"
         self.ranges.requested_sectors = (0, self.md.geometry.array_sectors)
-        self.table.inherited_suspension = self.ranges.is_request_applied
+        is_moving = self.md.dir.has_earlier_move
+        self.table.inherited_suspension = is_moving or self.ranges.is_request_applied
         self.quiesced = False
         if read_attribute(self.md.dir.path, "last_sync_action") not in ("", "none", "idle"):
             self.reads.note_md_sync()
@@ -512,6 +513,9 @@ class KernelArray:
                 self.ranges.suspend_unless_blocked()
         if not self.was_inherited_steady:
             self.freezer.freeze()
+        delays_s = poll_delays_s()
+        while any(member.has_earlier_write for member in self.table.members.values()):
+            time.sleep(next(delays_s))  # A late copy must not land on newer data.
         self.stale_marks.restore_bitmap()
         self.reads.apply()
         self.quiesced = True

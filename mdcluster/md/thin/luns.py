@@ -8,9 +8,8 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.host import blockdev, passthrough
+from mdcluster.host import blockdev, disk_io, passthrough
 from mdcluster.host.blockdev import disks_below, read_attribute
-from mdcluster.host.files import open_fd
 from mdcluster.md.kernel.linux.dm import DmDevice, DmError
 from mdcluster.metadata.superblock import BLOCK, SECTOR
 
@@ -54,7 +53,7 @@ def _find(device: Path, start_sectors: int) -> ThinLun | None:
     path = f"/dev/{device.name}"
     unit_bytes = max(BLOCK, int(read_attribute(disks[0], "queue/discard_granularity")))
     if is_nvme:
-        with open_fd(path, os.O_RDONLY) as fd:
+        with disk_io.opened(path, os.O_RDONLY) as fd:
             identity = passthrough.identify_namespace(fd)
         return ThinLun(unit_bytes) if identity and is_thin_namespace(identity) else None
     block_bytes = int(read_attribute(device, "queue/logical_block_size"))

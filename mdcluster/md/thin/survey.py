@@ -16,8 +16,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from mdcluster.core.model.ranges import Range, Ranges, difference, total_sectors, union
-from mdcluster.host import passthrough
-from mdcluster.host.files import open_fd
+from mdcluster.host import disk_io, passthrough
 from mdcluster.md.io.buffers import aligned_buffer
 from mdcluster.md.thin import luns
 from mdcluster.md.thin.map_policy import READ_SECTORS_PER_S
@@ -83,7 +82,7 @@ def survey_member(fd: int, data_offset_sectors: int, query: Query | None) -> Map
             ask = partial(_file_extents, fd, data_offset_sectors)
             found = _Search(fd, data_offset_sectors, ask).run(query)
         elif lun and query and lun.scsi_path:
-            with open_fd(lun.scsi_path, os.O_RDONLY) as whole:
+            with disk_io.opened(lun.scsi_path, os.O_RDONLY) as whole:
                 start = lun.start_sectors + data_offset_sectors
                 ask = partial(_scsi_extents, whole, start, lun.block_sectors)
                 found = _Search(fd, data_offset_sectors, ask).run(query)
@@ -108,12 +107,14 @@ class _Search:
         return found._replace(cost_s=self._cost_s)
 
     def _search(self, query: Query) -> MapSurvey:
-        os.fdatasync(self._fd)  # The storage may map a cached write only when it stores it.
+        disk_io.fdatasync(self._fd)  # The storage may map a cached write only when it stores it.
         reading_s = total_sectors(query.spans) / READ_SECTORS_PER_S
         limit_s = min(max(reading_s, SEARCH_MIN_S), SEARCH_MAX_S)
         mapped = union(one for span in query.spans for one in self._mapped(span, limit_s))
         for at in self._sampled_data(difference(query.spans, mapped)):
-            os.fdatasync(self._fd)  # A write may have come since, so the storage is asked again.
+            disk_io.fdatasync(
+                self._fd
+            )  # A write may have come since, so the storage is asked again.
             return MapSurvey(is_wrong=self._ask(at)[0][1])
         ahead = self._mapped(query.ahead, min(self._cost_s, limit_s) + LOOK_AHEAD_S)
         return MapSurvey(0, mapped, next((lo for lo, _ in ahead), query.ahead[1]))
@@ -147,7 +148,7 @@ class _Search:
         chosen = random.choices(blank, [hi - lo for lo, hi in blank], k=SAMPLES)
         for lo, hi in {*chosen, *((random.randrange(lo, hi), hi) for lo, hi in chosen)}:
             at = lo + -(self._data_offset_sectors + lo) % page
-            count = os.preadv(self._fd, [buffer], (self._data_offset_sectors + at) * SECTOR)
+            count = disk_io.pread_into(self._fd, buffer, (self._data_offset_sectors + at) * SECTOR)
             data = bytes(buffer[: min(count, max(hi - at, 0) * SECTOR)])
             if data != bytes(len(data)):
                 yield at + (len(data) - len(data.lstrip(b"\0"))) // SECTOR

@@ -18,6 +18,7 @@ from mdcluster.core.model.cluster import (
 from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.core.model.ranges import Ranges
 from mdcluster.core.rules.copies.twins import Twin
+from mdcluster.host import disk_io
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery import disks
 from mdcluster.members.discovery.signatures import (
@@ -254,7 +255,7 @@ class ExclusiveLock:
         self.released = True
         fd, self._fd = self._fd, -1
         if fd >= 0:
-            os.close(fd)
+            disk_io.close(fd)
 
     def __del__(self) -> None:
         """Release an abandoned lock, such as a lock acquired after its caller timed out."""
@@ -270,7 +271,7 @@ def lock_exclusive(path: str) -> ExclusiveLock:
     try:
         if not stat.S_ISBLK(os.stat(path).st_mode):
             return ExclusiveLock()
-        return ExclusiveLock(os.open(path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+        return ExclusiveLock(disk_io.open_disk(path, os.O_RDONLY | os.O_EXCL))
     except OSError as error:
         if error.errno == errno.EBUSY:
             text = f"{path}: Device or resource busy (mounted, or in use by an array)"

@@ -26,6 +26,7 @@ from mdcluster.core.rules.copies.permits import Permit
 from mdcluster.core.rules.old_copies import min_current_version
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
+from mdcluster.host import disk_io
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.host.files import open_fd
 from mdcluster.md.io import member as member_io
@@ -202,7 +203,8 @@ class DiskAccess:
         def counted() -> T:
             self.writes_in_flight[write] = array
             try:
-                return write()
+                with disk_io.writing_for(array):
+                    return write()
             finally:
                 del self.writes_in_flight[write]
 

@@ -58,11 +58,13 @@ async def kernel_sync(lab, state, kind):
     ]
     table = SimpleNamespace(
         name="data",
+        state=state,
         geometry=geometry_of(state),
         members_with_role=members,
         in_sync_members=[m for m in members if m.committed_in_sync],
         recovering_members=[m for m in members if not m.committed_in_sync],
     )
+    table.md = table
     parts = SimpleNamespace(md=table, table=table, bad_blocks=SimpleNamespace(unreadable=()))
     parts.reads = SimpleNamespace(passed_over=())
     copier = ThinCopier(parts, kind, lab.check_gate, make_scrub())

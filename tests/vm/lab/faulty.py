@@ -96,6 +96,12 @@ class FaultyDisk:
         )
         self.fail_writes(start)
 
+    def hang_reads(self) -> None:
+        """Keep reads in flight until `heal` fails them. They fail for a moment first, so that
+        udev's probe of the new table can end."""
+        self.fail_reads()
+        self._sh(f"dmsetup suspend --noflush --nolockfs {self._error_device}")
+
     def fail_hung_writes(self) -> None:
         """Fail the writes that `hang_writes` keeps in flight, as a kernel's disk timeout would."""
         self._sh(f"dmsetup resume {self._error_device}")

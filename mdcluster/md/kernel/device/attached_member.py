@@ -4,8 +4,9 @@ import os
 from collections.abc import Container
 from dataclasses import dataclass, field
 
-from mdcluster.core.model.array import Member
+from mdcluster.core.model.array import Member, MemberState
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.host import disk_io, earlier_writes
 from mdcluster.md.kernel.error_gates.gates import Disk, ErrorGate
 from mdcluster.md.kernel.error_gates.state import GatePhase
 from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
@@ -87,10 +88,17 @@ class AttachedMember:
         return self.entry.device
 
     @property
+    def has_earlier_write(self) -> bool:
+        """Whether an earlier daemon's write may still reach this member, which is in use."""
+        subject = earlier_writes.device_subject(os.makedev(*self.disk_number))
+        is_used = not self.failed and self.entry.state is not MemberState.FAULTY
+        return is_used and earlier_writes.is_pending(subject)
+
+    @property
     def has_outstanding_io(self) -> bool:
         """Whether the member may have outstanding requests, in flight or queued for a lost path."""
         member_dir = self.dir
-        if any(member_dir.in_flight):
+        if any(member_dir.in_flight) or self.has_earlier_write:
             return True
         return member_dir.has_no_path and member_dir.slot >= 0 and "faulty" not in member_dir.flags
 
@@ -134,12 +142,12 @@ def flush_disk(
 ) -> str | None:
     """Return why the flush failed, or None. If `only_errnos` is given, other errors are ignored."""
     try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        fd = disk_io.open_disk(path, os.O_RDONLY)
     except OSError:
         return None  # `ArrayWatcher` reports a device that has vanished.
     try:
         if os.fstat(fd).st_rdev == os.makedev(*number):  # The path may name another disk by now.
-            os.fsync(fd)
+            disk_io.fsync(fd)
     except OSError as error:
         return (
             f"flush: {error.strerror}"
@@ -147,5 +155,5 @@ def flush_disk(
             else None
         )
     finally:
-        os.close(fd)
+        disk_io.close(fd)
     return None

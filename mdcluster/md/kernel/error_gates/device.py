@@ -34,6 +34,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from mdcluster.host import disk_io
 from mdcluster.host.blockdev import ERROR_GATE_PREFIX, read_attribute, write_cache_mode
 from mdcluster.md.kernel.error_gates.guard import BitmapGuard
 from mdcluster.md.kernel.error_gates.redirect import (
@@ -91,7 +92,7 @@ class GateDevice:
         """Create an open error gate, replacing any that an earlier array has left on this disk."""
         self.remove(deferred=False)
         try:  # Check that the disk is unused, since device-mapper would share it with LVM.
-            os.close(os.open(member_path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+            disk_io.close(disk_io.open_disk(member_path, os.O_RDONLY | os.O_EXCL))
         except OSError as error:
             if error.errno != errno.EBUSY or not is_held_only_by_redirects(self.disk_major_minor):
                 raise DriverError(f"{member_path} cannot be used: {error.strerror}") from None

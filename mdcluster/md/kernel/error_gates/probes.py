@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
+from mdcluster.host import disk_io
 from mdcluster.md.kernel.error_gates.state import GatePhase, GateState, Reachability
 from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
 from mdcluster.scheduling.scheduler import Routine
@@ -29,18 +30,18 @@ GATES_AT_FULL_PACE: Final = 4
 
 def can_read(path: str, number: tuple[int, int]) -> bool:
     try:
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
+        fd = disk_io.open_disk(path, os.O_RDONLY | os.O_DIRECT)
     except OSError:
         return False
     try:
         with mmap.mmap(-1, BLOCK) as buffer:
             for offset in (SUPER_OFFSET_BYTES, 0):  # One bad sector must not count as a lost path.
                 with suppress(OSError):
-                    os.preadv(fd, [buffer], offset)
+                    disk_io.pread_into(fd, buffer, offset)
                     return os.fstat(fd).st_rdev == os.makedev(*number)
         return False
     finally:
-        os.close(fd)
+        disk_io.close(fd)
 
 
 class ReadProbe:

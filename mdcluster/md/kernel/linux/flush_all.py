@@ -3,7 +3,7 @@
 import os
 from collections.abc import Sequence
 
-from mdcluster.host.files import open_fd
+from mdcluster.host import disk_io
 from mdcluster.scheduling.threads import start_call
 
 
@@ -13,8 +13,8 @@ def flush_all(paths: Sequence[str]) -> str | None:
 
     def flush(path: str) -> None:
         try:
-            with open_fd(path, os.O_RDONLY) as fd:
-                os.fsync(fd)
+            with disk_io.opened(path, os.O_RDONLY) as fd:
+                disk_io.fsync(fd)
         except OSError as error:
             problems[path] = f"flush: {error.strerror}"
         else:

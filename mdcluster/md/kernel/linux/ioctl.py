@@ -14,7 +14,7 @@ import struct
 from contextlib import suppress
 from typing import Final
 
-from mdcluster.md.kernel.linux import helper, syscalls
+from mdcluster.host import helper, syscalls
 from mdcluster.md.results import ArrayBusyError, DriverError
 
 MD_MAJOR: Final = 9

@@ -11,7 +11,7 @@ from glob import iglob
 from pathlib import Path
 from typing import NamedTuple
 
-from mdcluster.md.kernel.linux import helper, syscalls
+from mdcluster.host import helper, syscalls
 
 
 class Opener(NamedTuple):

@@ -9,7 +9,7 @@ from functools import partial
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId
-from mdcluster.md.kernel.linux import helper, syscalls
+from mdcluster.host import helper, syscalls
 from mdcluster.scheduling.workers import IoTimeoutError, Workers
 
 log = logging.getLogger(__name__)

@@ -13,8 +13,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from mdcluster.host import helper, task_wait
 from mdcluster.host.blockdev import read_attribute
-from mdcluster.md.kernel.linux import helper, task_wait
 from mdcluster.md.results import DriverError
 
 _MODES_WITHOUT_PREEMPTION: Final = frozenset({"none", "voluntary"})

@@ -17,8 +17,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-from mdcluster.host import nvme
-from mdcluster.md.kernel.linux import helper, syscalls
+from mdcluster.host import earlier_writes, helper, nvme, syscalls
 from mdcluster.md.results import DriverError
 
 SYS: Final = Path("/sys")
@@ -84,7 +83,7 @@ def write_attribute(path: Path, value: str | int) -> None:
     """Write `value` in a single write(2), as sysfs requires, or raise SysfsError."""
     text = str(value)
     try:
-        helper.call(syscalls.write, str(path), text.encode("ascii"))
+        helper.call(syscalls.write, str(path), text.encode("ascii"), writes_to=[str(path)])
     except OSError as error:
         raise SysfsError(path, text, error) from None
 
@@ -220,6 +219,13 @@ class ArrayDir:
     @property
     def state(self) -> str:
         return self.read("array_state")
+
+    @property
+    def has_earlier_move(self) -> bool:
+        """Whether an earlier daemon's move of the suspended range has yet to take effect. Linux 6.1
+        shows the new range only once the I/O has drained, and a kill does not end that wait."""
+        bounds = (str(self.path / name) for name in ("suspend_lo", "suspend_hi"))
+        return any(map(earlier_writes.is_pending, bounds))
 
     @property
     def suspended_sectors(self) -> tuple[int, int]:

@@ -16,6 +16,7 @@ from functools import partial
 
 from mdcluster.core.model.array import Member, MemberState
 from mdcluster.core.model.ids import DeviceId
+from mdcluster.host import disk_io
 from mdcluster.host.blockdev import is_error_gate
 from mdcluster.md.kernel.device.array_device import ArrayDevice
 from mdcluster.md.kernel.device.attached_member import AttachedMember
@@ -444,7 +445,7 @@ def _is_gate(member_dir: MemberDir) -> bool:
 
 def _is_open_exclusively(path: str) -> bool:
     try:
-        os.close(os.open(path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+        disk_io.close(disk_io.open_disk(path, os.O_RDONLY | os.O_EXCL))
     except OSError as error:
         return error.errno == errno.EBUSY and not is_held_only_by_redirects(_device_number(path))
     return False

@@ -1,7 +1,7 @@
 """The test of whether an inherited array may keep writing (`core/liveness/write_grace.py`).
 
 Each step that an earlier daemon can have left half done shows in md, in a gate or in the takeover
-file. Most of them suspend the array's writes first.
+file, or is a write that is still in flight. Most of them suspend the array's writes first.
 """
 
 from mdcluster.core.liveness.write_grace import is_steady
@@ -25,6 +25,8 @@ def was_left_steady(
     shape = md.state.raid_disks, md.state.size_sectors, md.visible_sectors
     return (
         not md.read_only
+        and not md.dir.has_earlier_move  # This comes first, as the move may end at any time.
+        and not any(member.has_earlier_write for member in table.members.values())
         and is_steady(stored, in_use)
         and shape == (stored.raid_disks, stored.used_sectors, stored.block_device_sectors)
         and md.suspended_sectors == (0, 0)

@@ -62,6 +62,7 @@ class SuspendedRanges:
                 done = wanted
 
     def _move(self, wanted: tuple[int, int], timeout_s: float) -> None:
+        self._wait_for_earlier_move()
         old, drained = self.md.dir.suspended_sectors, self._drained_sectors
         writes = sysfs_writes_for_move(old, wanted)
         self._drained_sectors = max(drained[0], wanted[0]), min(drained[1], wanted[1])
@@ -80,6 +81,14 @@ class SuspendedRanges:
                 self.awaits_preempted_writes = False
         self._write_all(writes, timeout_s)
         self._drained_sectors = wanted
+
+    def _wait_for_earlier_move(self) -> None:
+        """Until it ends, md shows a range that is about to change, and holds its lock."""
+        if self.md.dir.has_earlier_move:
+            delays_s = poll_delays_s()
+            with self.blocked_writes.md_may_wait_for_writes():
+                while self.md.dir.has_earlier_move:
+                    time.sleep(next(delays_s))
 
     def _may_miss_write(self, span: tuple[int, int]) -> bool:
         """md rejects the writes to a read-only array before it checks them against the range."""
@@ -118,6 +127,8 @@ class SuspendedRanges:
 
     @property
     def is_request_applied(self) -> bool:
+        if self.md.dir.has_earlier_move:
+            return False
         lo, hi = self._target_range()
         current_lo, current_hi = self.md.dir.suspended_sectors
         return (current_lo, current_hi) == (lo, hi) or (lo >= hi and current_lo >= current_hi)

@@ -11,6 +11,7 @@ from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules.copies.permits import Permit
 from mdcluster.core.rules.copies.syncs import REPLACES_NO_DATA, SyncRules
+from mdcluster.host import disk_io
 from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.error_gates.gates import is_reachable
@@ -74,14 +75,15 @@ def copy_range(
             )
         check()
         is_done, sectors = False, (piece.lo_sectors, piece.hi_sectors)
-        if not ranges.overlaps(poisoned, *sectors):
-            with suppress(BadSectorError):
-                is_done = _copy_piece(piece, source, others, check, scrub.rules(kind))
-        if not is_done:
-            sync = SectorSync(scrub, kind, sectors, PAGE_SECTORS, known_unreadable)
-            result = _salvage_piece(piece, locations, check, sync)
-            different += result.mismatched_sectors
-            unreadable = ranges.union(unreadable, result.unreadable)
+        with disk_io.writing_for(table.md.state.uuid):
+            if not ranges.overlaps(poisoned, *sectors):
+                with suppress(BadSectorError):
+                    is_done = _copy_piece(piece, source, others, check, scrub.rules(kind))
+            if not is_done:
+                sync = SectorSync(scrub, kind, sectors, PAGE_SECTORS, known_unreadable)
+                result = _salvage_piece(piece, locations, check, sync)
+                different += result.mismatched_sectors
+                unreadable = ranges.union(unreadable, result.unreadable)
         copied += piece.length_sectors
     return copied, different, unreadable
 

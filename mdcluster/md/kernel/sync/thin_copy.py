@@ -16,6 +16,7 @@ from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SyncKind
 from mdcluster.core.model.ranges import Range, Ranges
 from mdcluster.core.rules.copies.permits import Permit
+from mdcluster.host import disk_io
 from mdcluster.md.io.buffers import pooled_buffer
 from mdcluster.md.io.member import read_all, write_all
 from mdcluster.md.kernel.array import KernelArray
@@ -101,7 +102,7 @@ class ThinCopier:
                 # The source of a recovery may be worn out, and refuse a flush.
                 if member in targets or self._kind is not SyncKind.RECOVER:
                     with _blaming(member, "flush"):
-                        os.fdatasync(fd)
+                        disk_io.fdatasync(fd)
         return self._unreadable, blank
 
     def _copy_piece(self, piece: Piece) -> None:
@@ -134,7 +135,7 @@ class ThinCopier:
             parts = parts_to_write(unit_bytes, data, self._read(member, at, len(data)))
         start = (member.entry.data_offset_sectors + at) * SECTOR
         for part in parts:
-            with write_in_flight():
+            with write_in_flight(), disk_io.writing_for(self._array.md.state.uuid):
                 self._check()
                 write_all(self._fds[member], data[part], start + part.start, False, member.path)
 
@@ -157,7 +158,7 @@ def _opened(member: AttachedMember, *, writes: bool) -> Iterator[int]:
     try:
         yield fd
     finally:
-        os.close(fd)
+        disk_io.close(fd)
 
 
 def _run_in_threads(copy: Callable[[Piece], None], pieces: Iterable[Piece]) -> None:

@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.md.kernel.linux import helper, preemption, sysfs, task_wait
-from mdcluster.md.kernel.linux.task_wait import PROGRESS_NS
+from mdcluster.host import helper, task_wait
+from mdcluster.host.task_wait import PROGRESS_NS
+from mdcluster.md.kernel.linux import preemption, sysfs
 from mdcluster.md.results import DriverError
 from tests.support.md_builders import make_kernel_array
 from tests.unit.md.driver_suite import array
@@ -116,7 +117,7 @@ def test_the_wait_ends_with_a_tasks_last_step(tmp_path, monkeypatch, history):
 
 def test_the_helper_process_makes_the_wait(tmp_path, monkeypatch):
     monkeypatch.setattr(helper, "_helpers", [])
-    with helper.helper_process():
+    with helper.helper_process(tmp_path):
         with pytest.raises(DriverError, match="No such file"):
             preemption.wait_for_preempted_writes(tmp_path)
         put(tmp_path / "proc/7/task/7", task(stack=""))

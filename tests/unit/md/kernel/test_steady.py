@@ -1,6 +1,8 @@
 """The takeover of a steady kernel array, on files that imitate md's sysfs."""
 
 import json
+import os
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -9,6 +11,7 @@ import pytest
 
 from mdcluster.core.model.array import ArrayState, MemberState
 from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.host import earlier_writes
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.takeover_file import (
     TakeoverFile,
@@ -237,3 +240,37 @@ def test_a_takeover_file_that_cannot_be_written_keeps_no_daemon_from_starting(ho
     found = host.inherit()
     assert found.was_inherited_steady
     assert suspects_marks(found)
+
+
+@pytest.fixture
+def earlier(monkeypatch) -> set[str]:
+    """The subjects of an earlier daemon's writes in flight."""
+    monkeypatch.setattr(earlier_writes, "is_pending", (subjects := set[str]()).__contains__)
+    return subjects
+
+
+def test_a_range_that_an_earlier_daemon_still_moves_is_not_trusted(host, earlier):
+    """A late suspend_lo would otherwise leave the sectors below it writable."""
+    earlier.add(str(host.root / "block/md_data/md/suspend_lo"))
+    found = host.inherit()
+    assert not found.was_inherited_steady
+    with ThreadPoolExecutor() as pool:
+        suspending = pool.submit(found.ranges.suspend)
+        ended_early = wait([suspending], 0.1).done
+        host.set({"suspend_lo": 64})
+        earlier.clear()
+    assert not ended_early and found.md.suspended_sectors == (0, SIZE_SECTORS)
+
+
+def test_only_an_earlier_write_to_a_member_in_use_holds_up_its_array(host, earlier):
+    earlier.add(earlier_writes.device_subject(os.makedev(7, 1)))
+    found = host.inherit()
+    assert not found.was_inherited_steady and found.table.waits_for_disk_or_failure
+    with ThreadPoolExecutor() as pool:
+        ended_early = wait([pool.submit(found.quiesce)], 0.1).done
+        late, _ = set(earlier), earlier.clear()
+    assert not ended_early and found.quiesced
+
+    earlier.update(late)
+    host.set(AT_REST | FAILED_IN_MD)
+    assert host.inherit(DEGRADED).was_inherited_steady
