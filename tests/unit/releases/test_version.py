@@ -45,7 +45,8 @@ FORMATS["0.8.0"] = FORMATS["0.7.0"] | {"feature level": 8, "records": "b3ffa77fd
 FORMATS["0.8.0"]["member-mark"] = 1
 FORMATS["0.9.0"] = FORMATS["0.8.0"] | {"feature level": 9, "records": "ffe005ffa777"}
 FORMATS["0.9.0"]["guest-bundles"] = 1
-FORMATS["0.10.0"] = FORMATS["0.9.0"] | {"feature level": 10, "records": "87774f89acea", "notes": 3}
+FORMATS["0.10.0"] = FORMATS["0.9.0"] | {"feature level": 10, "records": "7d2df9be097b", "notes": 3}
+FORMATS["0.10.0"]["quorum-disk"] = 2
 """The formats of each version. Never edit a released version's row. Add a new row instead."""
 
 
@@ -68,7 +69,7 @@ def formats_of_this_build(folder):
         "leave-record": leave_records._VERSION,
         "nonce": nonce_format._VERSION,
         "notes": json.loads((folder / "notes").read_text())["format"],
-        "quorum-disk": disk.VERSION,
+        "quorum-disk": max(disk._FORMATS),
         "secret-key": int(keystore._KEY_FILE_PREFIX.split()[1]),
     }
 

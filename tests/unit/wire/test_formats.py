@@ -21,7 +21,7 @@ PROTOCOLS = {
     7: "fcacf8d5ac44",
     8: "b94a0e64cf39",
     9: "17a66ed8b6ae",
-    10: "a6afdda059a4",
+    10: "a3a3c33133e2",
 }
 JOURNALS = {
     2: "8eea1d36b1cd",
