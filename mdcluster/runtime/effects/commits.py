@@ -57,11 +57,12 @@ class CommitEffects:
 
     async def _apply_unless_superseded(self, effect: effects.Apply) -> None:
         """The core ignores the result of an older entry, which may use a disk that hangs."""
-        entry = effect.entry
-        if entry.version < self._newest_queued.get(entry.key, ZERO_VERSION):
-            return
-        self._newest_queued.pop(entry.key, None)
-        await self._apply(effect)
+        if not self._is_superseded(effect):
+            self._newest_queued.pop(effect.entry.key, None)
+            await self._apply(effect)
+
+    def _is_superseded(self, effect: effects.Apply) -> bool:
+        return effect.entry.version < self._newest_queued.get(effect.entry.key, ZERO_VERSION)
 
     async def _apply(self, effect: effects.Apply) -> None:
         entry, problem, lost, block_bytes = effect.entry, "", False, 0
@@ -85,6 +86,8 @@ class CommitEffects:
             self._ownership.on_adopted(array, problem)
         except EXPECTED_ERRORS as error:
             problem, lost = error_text(error), isinstance(error, md.MemberLostError)
+        if problem and self._is_superseded(effect):
+            return  # The writer would blame the newer entry's apply, and stop extending its time.
         if not problem:
             await self._on_applied(entry.state)
         self._run.feed(events.Applied(entry.key, entry.version, problem, lost, block_bytes))

@@ -11,7 +11,7 @@ Each queue runs its work in order, and different queues run concurrently.
   delays only the work that depends on it.
 
 An effect that has a completion event produces exactly one, even on error: the core counts them.
-Only an `Apply` that a newer one has superseded in the queue is dropped without an event.
+Only an `Apply` that a newer one has superseded may have none.
 """
 
 import asyncio

@@ -5,6 +5,7 @@ import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from mdcluster.control.client import Client, RefusedError
@@ -29,7 +30,9 @@ DATA_OFFSET_SECTORS = 5 * 2048
 IN_USE, REPORT = "/run/lab/in-use", "/run/lab/load.json"
 FAULT_S = 30
 """This outlasts the deadline of an apply, and the delay of the fence that would follow."""
-STRIKE_WAIT_S = 25
+TURN_S = 6
+STRIKE_WAIT_S = 40
+TRIES_MAX = 3
 RECOVERY_S = 45
 LEASE_STRETCH = 2
 """So many arrays at once can starve a guest. The deadline of an apply stays as it is shipped."""
@@ -136,10 +139,9 @@ class StruckApplies(VmCluster):
 
         def trigger(numbers):
             for number in numbers:
-                triggers[number] = pool.submit(
-                    self._command, number, self.cases[number].scene.trigger
-                )
-                time.sleep(0.3)
+                triggers[number] = pool.submit(self._trigger, number)
+                # Each command scans the disks, and many at once would time out.
+                self._left_after(TURN_S, partial(self._not_struck, [number]))
             for number in self._left_after(STRIKE_WAIT_S, lambda: self._not_struck(numbers)):
                 why = triggers[number].exception() if triggers[number].done() else "it takes long"
                 self._note(number, f"the command has not led to the step: {why}")
@@ -160,6 +162,16 @@ class StruckApplies(VmCluster):
         requests = self.lab.fence.requests
         fenced = {one.target for one in requests if one.action != "status"}
         return self.problems + [f"{name} was to be fenced" for name in sorted(fenced)]
+
+    def _trigger(self, number):
+        """Repeat a command whose round has timed out among so many others."""
+        for tries_left in reversed(range(TRIES_MAX)):
+            try:
+                return self._command(number, self.cases[number].scene.trigger)
+            except RefusedError:
+                if not (tries_left and self._not_struck([number])):
+                    raise
+        return None
 
     def _give_orders(self):
         uuids = {n: self.detail(f"r{n}", self._writer).uuid for n in self.cases}
@@ -256,7 +268,7 @@ class StruckApplies(VmCluster):
     def _left_after(limit_s, find):
         end_s = time.monotonic() + limit_s
         while (left := find()) and time.monotonic() < end_s:
-            time.sleep(1)
+            time.sleep(0.5)
         return sorted(left)
 
     def save_evidence(self, folder: Path):

@@ -160,6 +160,8 @@ class MemberFailures:
             if applied_everywhere or gated:
                 self.blocked_writes.unblock(failed)
             return
+        # If a gate was released while md waited, md has failed its member and blocks writes anew.
+        gated += [m for m in members if m.gate_phase is GatePhase.RELEASED and _is_unsettled(m)]
         with _releasing_gates_if_stalled(gated):
             for member in gated:
                 self._fail_gated_io_early(member)
@@ -314,6 +316,10 @@ def _disable_read_repair(faulty: AttachedMember) -> None:
             faulty.set_flag("failfast", "failfast", on=True)
 
     start_call(set_failfast, name="failfast").wait(GATE_RELEASE_DELAY_S)
+
+
+def _is_unsettled(member: AttachedMember) -> bool:
+    return not member.failed or status_of(member).blocked
 
 
 def _may_return(member: AttachedMember) -> bool:

@@ -188,3 +188,15 @@ async def test_an_overtaken_apply_does_not_bring_a_failed_member_back(found, dri
     with pytest.raises(DriverError, match="a later change has dropped /dev/y"):
         await driver.add(ARRAY, member(1), "/dev/y")
     assert not found.roles.add.called
+
+
+def test_a_member_that_md_fails_after_an_early_release_stops_blocking_steps(md, found):
+    failed, dropped = frozenset([device(1)]), found.table.members[device(1)]
+    dropped.gate.handle(GateEvent.COMMITTED_FAULTY)
+    found.failures.fail_io_that_md_awaits(failed, applied_everywhere=True)
+    md.set_member(1, "faulty,blocked,write_error")
+    with pytest.raises(WritesBlockedError):
+        found.admission.raise_if_writes_blocked()
+
+    found.failures.stop_waiting_for_io(failed, applied_everywhere=True)
+    assert dropped.failed and not found.table.pending_failure()

@@ -304,6 +304,18 @@ async def test_missing_guards_are_tried_again_without_a_commit(monkeypatch):
     await rig.executor.close()
 
 
+async def test_the_error_of_a_superseded_apply_is_not_reported(rig: Rig) -> None:
+    let, why = rig.block_call("apply"), "the disk is gone"
+    rig.driver.errors["apply"] = DriverError(why)
+    (first, _), (second, applied) = apply(2), apply(4)
+    rig.start(first)
+    await rig.driver.changed.wait()
+    rig.start(second)
+    let.set()
+    await rig.wait_for_events(failed := replace(applied, problem=why))
+    assert rig.driver.calls == ["apply", "apply"] and rig.events == [failed]
+
+
 async def test_effects_of_an_array_run_one_after_the_other(rig: Rig) -> None:
     let = rig.block_call("apply")
     first, applied = apply(2)
