@@ -947,3 +947,10 @@ def test_slots_stay_where_they_are_when_the_size_changes() -> None:
     area = area_layout(state)
     assert area.slot_bytes == 2 * 4096
     assert area_layout(state_after(state, SetSize(ARRAY, 4096))) == area
+
+
+async def test_a_round_without_claims_reads_no_disk(host, monkeypatch):
+    """A hung disk of another array would delay each reshape and split by a scan's deadline."""
+    monkeypatch.setattr(host.members.access.registry, "scan", None)
+    result = await host.members.verifier.prepare(())
+    assert (result.problem, result.found, result.missing) == (None, (), ())
