@@ -12,7 +12,7 @@ LAB = host_files.LAB
 RECORD = "/var/lib/mdcluster/self-test.json"
 QUEUE_TIMEOUT = "/sys/module/dm_multipath/parameters/queue_if_no_path_timeout_secs"
 TRIAL_DEVICES = "(losetup -a; dmsetup ls; ls /sys/block /dev/md) | grep 'trial\\|gate'"
-WRITE = "dd if=/dev/zero of=/dev/md/data bs=4k count=1 oflag=direct"
+WRITE = "dd if=/dev/zero of=/dev/md/data bs=4k count=1 oflag=direct conv=nocreat"
 KILL_POINTS = (
     "mdcluster.md.kernel.array.KernelArray._configure",
     "mdcluster.md.kernel.error_gates.device.GateDevice._insert_guard",
@@ -76,19 +76,22 @@ def test_no_test_and_no_verdict_holds_up_a_running_array(node):
     record = json.loads(node.read_text(RECORD))
     node.run("systemctl start mdclusterd", timeout_s=60)
     node.run("mdcadm -CR data -l1 -n2 --assume-clean /dev/mapper/d1 /dev/mapper/d2", timeout_s=60)
+    user = node.spawn("user", "exec sleep infinity </dev/md/data")  # A restart stops unused arrays.
 
     # As after an upgrade, there is no record. The second restart interrupts the test.
     node.run(
-        f"rm {RECORD}; systemctl restart mdclusterd; {WRITE}; test ! -e {RECORD}", timeout_s=60
+        f"rm {RECORD}; systemctl restart mdclusterd && {WRITE} && test ! -e {RECORD}", timeout_s=60
     )
     first = node.run("until ls /sys/block | grep trial; do sleep 0.1; done", timeout_s=60).lines[0]
-    node.run(f"systemctl restart mdclusterd; {WRITE}; test ! -e {RECORD}", timeout_s=60)
+    node.run(f"systemctl restart mdclusterd && {WRITE} && test ! -e {RECORD}", timeout_s=60)
     assert not node.run(f"test -e /sys/block/{first}", check=False).ok
     node.run(f"until test -e {RECORD}; do {WRITE} || exit; sleep 0.5; done", timeout_s=120)
     assert node.run(f"{TRIAL_DEVICES} | grep trial", check=False).lines == []
 
     node.write_text(RECORD, json.dumps(record | {"fault": "it slips"}))
-    node.run(f"systemctl restart mdclusterd; {WRITE} && mdcadm --stop data", timeout_s=60)
+    node.run(f"systemctl restart mdclusterd; {WRITE}", timeout_s=60)
+    user.kill()
+    node.run("mdcadm --stop data", timeout_s=60)
     refused = node.run("mdcadm --assemble data", timeout_s=60, check=False)
     assert not refused.ok and "failed the self-test (it slips)" in refused.err
     node.write_text(RECORD, json.dumps(record))
