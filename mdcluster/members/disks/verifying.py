@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from mdcluster.core.model.array import ArrayState, Member
+from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.changes import DeviceClaim
 from mdcluster.core.model.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model.ids import (
@@ -48,21 +48,28 @@ class Verifier:
         self._membership = membership
         self._claims = claims
 
-    async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
+    async def paths_of(self, state: ArrayState, *, finds_open: bool = True) -> dict[DeviceId, str]:
         """Return the paths of the non-faulty members that this node can find, for `assemble`.
 
+        Without `finds_open`, no scan looks for a member that md has open, unless it may be getting
+        its role. A scan waits for every hung disk, and writes may be waiting for the caller.
         Raise AdoptedByOtherClusterError if another cluster owns a member that md has not opened.
         """
         for member in state.writable:
             # Drop our O_EXCL lock, in case we claimed the disk and a later writer committed it.
             self._claims.unlock(state.uuid, member.device)
         wanted = [member.device for member in state.writable]
-        if not all(map(self._disks.registry.path_of, wanted)):
+        opened = self._disks.in_use_by(state.uuid)
+        needed = (
+            m.device
+            for m in state.writable
+            if finds_open or m.device not in opened or m.state is MemberState.RECOVERING
+        )
+        if not all(map(self._disks.registry.path_of, needed)):
             await self._disks.registry.scan(only=wanted)
         paths = {
             device: path for device in wanted if (path := self._disks.registry.path_of(device))
         }
-        opened = self._disks.in_use_by(state.uuid)
         await self._disks.refuse_if_adopted_elsewhere(
             path for device, path in paths.items() if device not in opened
         )

@@ -33,7 +33,8 @@ class CopyChecks:
         self, state: ArrayState, commit: CommitVersion, on_members: CommitVersion
     ) -> ForeignWrite | None:
         """Look at each member that md has yet to open. A read that hangs raises an error."""
-        paths, opened = await self.disks.verifier.paths_of(state), self.driver.in_use_by(state.uuid)
+        paths = await self.disks.verifier.paths_of(state, finds_open=False)
+        opened = self.driver.in_use_by(state.uuid)
 
         async def check(member: Member, path: str) -> ForeignWrite | None:
             least = views.version_to_find(state, member, commit, on_members)
@@ -73,7 +74,7 @@ class CopyChecks:
         new = [one for one in members if one.device not in opened]
         if not new:
             return {}
-        paths = await self.disks.verifier.paths_of(state)
+        paths = await self.disks.verifier.paths_of(state, finds_open=False)
         found = [(one, paths[one.device]) for one in new if one.device in paths]
         run, deadline_ms = self.disks.workers.run, self.disks.registry.deadline_ms
         writes = await asyncio.gather(

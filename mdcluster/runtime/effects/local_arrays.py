@@ -58,8 +58,8 @@ class LocalArrays:
 
     async def _apply(self, state: ArrayState, before_run: BeforeRunHook) -> None:
         here = state.uuid in self._driver.arrays()
-        wanted = self.wants(state)
-        paths = await self._disks.verifier.paths_of(state) if wanted else {}
+        wanted, verifier = self.wants(state), self._disks.verifier
+        paths = await verifier.paths_of(state, finds_open=self._spectator) if wanted else {}
         missing = [m.device for m in state.in_sync if m.device not in paths]
         if wanted and self._spectator and missing and not survives_without(state, *missing):
             raise MissingMemberError(

@@ -779,6 +779,15 @@ async def test_a_clone_and_a_wrong_path_are_found(
     assert "clone" in str(proved.problem) and pair[0] in str(proved.problem)
 
 
+async def test_an_apply_starts_no_scan_for_a_member_that_md_has_open(tmp_path, host, pair):
+    state = await host.create(kit.create_request(*pair))
+    other = Host(tmp_path, 1)
+    verifier = other.members.verifier
+    verifier._disks.in_use_by = lambda _: {m.device: (0, 0) for m in state.members}
+    assert await verifier.paths_of(state, finds_open=False) == {}
+    assert list((await verifier.paths_of(state)).values()) == list(pair)
+
+
 async def test_known_devices_show_their_version(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:

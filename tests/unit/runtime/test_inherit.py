@@ -197,7 +197,7 @@ class FakeMembers:
         self.cleared: list[int] = []
         self.membership = self.verifier = self.writer = self
 
-    async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
+    async def paths_of(self, state: ArrayState, **_) -> dict[DeviceId, str]:
         return {}
 
     def note_attached(self, array):
