@@ -347,6 +347,7 @@ class Node:
             changed=self.replica.take_changed_keys(),
         )
         self._try_complete_transfer()
+        self.gated_writes.forget_landed(self.config.arrays_with_metadata_write)
         self._reporter.send_if_finished()
         if (
             self.stable_state.cluster.restarts

@@ -111,6 +111,16 @@ class FaultCommands:
         """`write-protect d1` makes superblock writes to d1 fail."""
         self._disk(device).write_protected = True
 
+    def do_write_times_out(self, name: str, kind: str) -> None:
+        """`write-times-out a ZeroSlot` fails the held effect, whose write stays in flight."""
+        host = self._live(name)
+        item = next(x for x in host.parked if type(x[1]).__name__ == kind)
+        host.overdue_writes.add(item[1].array)
+        host.complete(item, "no answer")
+
+    def do_writes_land(self, name: str) -> None:
+        self._live(name).overdue_writes.clear()
+
     def do_disk_works(self, device: str) -> None:
         self._disk(device).fails_for.clear()
 
@@ -346,6 +356,12 @@ class FaultCommands:
         """`agent c works|fails [MS]` sets whether the agent can power off c, and its run time."""
         self.world.agent_works[name] = what == "works"
         self.world.agent_run_ms[name] = int(run_ms)
+
+    def do_agent_cuts_storage(self, name: str) -> None:
+        """`agent-cuts-storage c` lets the agent take c's disks away and leave the host running."""
+        self.world.cut_off_by_agent.add(name)
+        for disk in self.world.disks.values():
+            disk.fails_for.add(name)
 
     def do_auto_re_add(self, delay_ms: str) -> None:
         """`auto-re-add 1000` enables automatic re-adds on all daemons, first after 1000 ms."""

@@ -109,6 +109,7 @@ class Host(Md):
         self.watchdog.on_daemon_exit()
         self.next_errors: dict[str, str] = {}  # by effect class: the error of the next such effect
         self.lasting_errors = {}
+        self.overdue_writes: set[ArrayId] = set()  # arrays with a write that outlasts its deadline
 
     # --- starting and stopping -----------------------------------------------------------
 
@@ -141,6 +142,7 @@ class Host(Md):
             steady=self.steady,
             arrays_outlive_daemon=self.arrays_outlive_daemon,
             may_lose_bits=lambda _: self.world.crash_may_lose_bits,
+            arrays_with_metadata_write=lambda: self.overdue_writes,
         )
         stored = StoredState(
             self.hard_state,
@@ -356,7 +358,7 @@ class Host(Md):
                 self.event(ev.FenceStarted(incarnation, "the agent runs"))
                 self._later(lambda: self._fence(effect), run_ms)
                 return
-            elif self.world.switch_off(effect.name):
+            elif effect.name in self.world.cut_off_by_agent or self.world.switch_off(effect.name):
                 tried = (FenceAttempt("agent", Result.WORKED),)
                 self.event(ev.Fenced(incarnation, "agent", heard_ms, attempts=tried))
                 return

@@ -119,6 +119,7 @@ class World:
         self.preemption_aborts = True
         self.preempted = {}  # the time of each preemption in ms, by incarnation and disk
         self.agent_run_ms: dict[str, int] = {}  # by host: the duration of its next fence agent run
+        self.cut_off_by_agent: set[str] = set()
         self.agent_works: dict[str, bool] = {}  # A host without an entry has no fence agent.
         self.cuts: set[tuple[str, str]] = set()
         self.delay_rules: list[

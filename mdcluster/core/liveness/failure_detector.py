@@ -509,6 +509,11 @@ class FailureDetector:
     def is_fenced_or_preempted(self, incarnation: Incarnation) -> bool:
         return incarnation in self.fenced or incarnation in self._locked_out
 
+    def is_being_cut_off(self, incarnation: Incarnation) -> bool:
+        """Return whether a fence is under way that may already have taken the node's disks."""
+        is_acted_on = self._connections.has_fence_action(incarnation.node)
+        return is_acted_on or incarnation in self._locked_out
+
     def may_have_been_hit(self, incarnation: Incarnation) -> bool:
         """Return whether a provider has acted on the incarnation or its host, or is free to."""
         evicted = (x for x in self.fencing if not self.is_replaced(x))

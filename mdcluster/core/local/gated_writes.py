@@ -5,6 +5,7 @@ for its array, so that the next writer has to wait only with that array.
 """
 
 from collections import Counter
+from collections.abc import Callable, Collection
 
 from mdcluster.core import effects, events
 from mdcluster.core.model.ids import ArrayId
@@ -29,11 +30,16 @@ class GatedWrites:
     def __init__(self) -> None:
         self._counts: Counter[ArrayId] = Counter()
         self._arrays_by_round: dict[int, ArrayId] = {}
+        self.late_zeroing: set[ArrayId] = set()  # a failed `ZeroSlot` may still land on these
         self.of_earlier_terms: set[ArrayId] = set()  # for a node that has been elected again
 
     @property
     def arrays(self) -> set[ArrayId]:
         return set(self._counts)
+
+    def forget_landed(self, arrays_in_flight: Callable[[], Collection[ArrayId]]) -> None:
+        if self.late_zeroing:
+            self.late_zeroing.intersection_update(arrays_in_flight())
 
     def on_elected(self) -> None:
         self.of_earlier_terms = self.arrays
@@ -55,6 +61,8 @@ class GatedWrites:
         else:
             return False
         assert array in self._counts, f"{event} ends no write"
+        if isinstance(event, events.SlotZeroed) and event.problem:
+            self.late_zeroing.add(array)
         self._counts[array] -= 1
         if not self._counts[array]:
             del self._counts[array]

@@ -4,6 +4,9 @@ The report covers an array only once nothing is left there of an earlier writer 
 that has passed the write gate, no move of a suspended range, and no inherited md that has yet to
 catch up. That usually takes milliseconds, so the first request waits for it. If the writer has to
 ask again, a disk may hang. The node then reports at once, and names the unfinished arrays.
+
+The zeroing of a slot counts even after its deadline. Unlike a late superblock, it cannot be undone:
+once the next writer has freed the slot, it would erase the bits of another node.
 """
 
 from mdcluster.core.env import Env
@@ -46,7 +49,8 @@ class Reporter:
 
     def _unfinished_arrays(self) -> set[ArrayId]:
         catching_up = map(ArrayId, self._replica.arrays_catching_up)
-        return self._gated_writes.arrays.union(self._suspensions.arrays_moving_range, catching_up)
+        moving = self._suspensions.arrays_moving_range
+        return self._gated_writes.arrays.union(self._gated_writes.late_zeroing, moving, catching_up)
 
     def _send(self, writer: NodeId, term: int, unfinished: set[ArrayId]) -> None:
         config = self._env.config

@@ -40,6 +40,12 @@ BUGS = {
         lambda *_: False,
         "apply-fence-fails",
     ),
+    "a fence's own errors cancel it": (
+        FailureDetector,
+        "is_being_cut_off",
+        lambda *_: False,
+        "apply-fence-cuts-storage",
+    ),
     "a new member overtakes a failure": (
         policy,
         "POLICIES",

@@ -46,6 +46,12 @@ BUGS = {
         lambda _: None,
         "transfer-hung-copy",
     ),
+    "a zeroing ends at its deadline": (
+        GatedWrites,
+        "forget_landed",
+        lambda self, _: self.late_zeroing.clear(),
+        "transfer-hung-zeroing",
+    ),
     "a late write holds up every release": (
         FormerWriters,
         "possibly_writing_to",

@@ -4,7 +4,8 @@
   node is fenced for a commit that no node can apply (docs/adr/fencing.md).
 * A progress report restarts a node's deadline, because a dying disk can block md for minutes on all
   nodes at once. A daemon restart also restarts the deadline.
-* A node that waits for a disk restarts its deadline without limit (`local/disk_waits.py`).
+* A node that waits for a disk restarts its deadline without limit (`local/disk_waits.py`),
+  unless its own fence may be the cause.
 * A late node that still answers is fenced only if it delays writes, a sync or further commits.
 """
 
@@ -36,7 +37,7 @@ class ApplyProgress:
         self._restarted_ms: dict[Incarnation, int] = {}
 
     def on_apply_ack(self, pipeline: Pipeline, sender: Incarnation, msg: ApplyAck) -> None:
-        if msg.disk_error:
+        if msg.disk_error and not self._detector.is_being_cut_off(sender):
             pipeline.disk_waits[sender] = self._env.now_ms, msg.disk_error
             pipeline.apply_errors.pop(sender, None)
         if msg.version > pipeline.applied_by.get(sender, ZERO_VERSION):

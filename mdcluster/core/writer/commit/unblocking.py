@@ -157,7 +157,7 @@ class Unblocking(Part):
                 )
             elif late and self.detector.can_spare(incarnation):
                 self.detector.mark_for_fencing(incarnation)
-            elif late:
+            elif late and not self.detector.is_being_cut_off(incarnation):
                 self.detector.unmark_for_fencing(incarnation)
 
     def _unblock_earlier_commit(self, pipeline: Pipeline, incarnation: Incarnation) -> None:
