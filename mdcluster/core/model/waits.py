@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
-DISK_WAIT_END = "the disk answers, or is set faulty"
+DISK_WAIT_END = "the disk answers, or is set faulty if the array can spare it"
 
 
 class WaitCause(StrEnum):
