@@ -1,15 +1,30 @@
 """Planted bugs in the rules that keep a disk's fault, or a late apply, from costing a host."""
 
+from dataclasses import replace
+
 import pytest
 
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.disk_waits import DiskWaits
 from mdcluster.core.model.changes import AddMember
 from mdcluster.core.rules import policy
+from mdcluster.core.writer.commit.apply_progress import ApplyProgress
 from mdcluster.core.writer.commit.unblocking import Unblocking
 from tests.scenarios.planted.check import assert_caught
 
+
+def _ignores_older_nodes(self, pipeline, node, harmless, real=ApplyProgress.progress_of_others):
+    applied_by = {x: at for x, at in pipeline.applied_by.items() if x.node != node}
+    return real(self, replace(pipeline, applied_by=applied_by), node, harmless)
+
+
 BUGS = {
+    "a node that has applied less counts as applying": (
+        ApplyProgress,
+        "progress_of_others",
+        _ignores_older_nodes,
+        "hasten-awaits-older-node",
+    ),
     "nobody proposes the failure": (
         DiskWaits,
         "_propose_failure",

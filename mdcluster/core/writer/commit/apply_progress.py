@@ -95,12 +95,18 @@ class ApplyProgress:
     def progress_of_others(
         self, pipeline: Pipeline, node: NodeId, harmless: Container[Incarnation] = ()
     ) -> PeerProgress:
-        """Summarise the apply progress of all nodes but `node` and the `harmless` (locked out)."""
+        """Summarise the apply progress of all nodes but `node` and the `harmless` (locked out).
+
+        A node that has applied less than `node` is behind even while it applies the newest commit.
+        A member that the commit drops may still be its last copy, whose gate stays open."""
         behind = {x for commit in pipeline.unapplied for x in self.lagging_nodes(pipeline, commit)}
         others = [x for x in behind if x.node != node and x not in harmless]
         newest = pipeline.committed.version if pipeline.committed else ZERO_VERSION
+        asker = self._env.me if node == self._env.me.node else self._detector.incarnations.get(node)
+        own = pipeline.applied_by.get(asker, ZERO_VERSION) if asker else ZERO_VERSION
         if any(
             pipeline.applying_versions.get(incarnation, ZERO_VERSION) < newest
+            or pipeline.applied_by.get(incarnation, ZERO_VERSION) < own
             for incarnation in others
         ):
             return PeerProgress.BEHIND

@@ -84,6 +84,8 @@ class ErrorGate:
         self.is_last_copy: Callable[[], bool] = lambda: False
         self.on_member_failing: Callable[[], None] = lambda: None
         self.before_reopening: Callable[[], None] = lambda: None
+        # It stayed open after its member was dropped, so other nodes' gates may still be open.
+        self.closes_late = False
         self.failure_report_count = 0
         self.path_errors = 0
         self._dm_position = dm_position

@@ -57,7 +57,9 @@ class MemberFailures:
         member are left to `fail`: one that md needs until its replacement is in sync, and one that
         `--split` removes, which must still get the writes in flight."""
         in_use = {m.device for m in state.writable}
-        replaced = {m.entry.role for m in self.table.members.values() if m.entry.replacement}
+        promoted = {m.device for m in state.in_sync}
+        successors = (m for m in self.table.members.values() if m.device in promoted)
+        replaced = {m.entry.role for m in successors if m.entry.replacement}
         for member in self.table.members.values():
             if member.gate is None:
                 continue
@@ -70,6 +72,8 @@ class MemberFailures:
                 needed or state.is_snapshot_member(member.device)
             ):
                 member.gate.handle(GateEvent.COMMITTED_FAULTY)
+            elif member.gate_phase is not GatePhase.ISOLATED:
+                member.gate.closes_late = True
 
     def fail(self, device: DeviceId, drain_s: float) -> None:
         """Stop using a member. Its error gate closes, and `unblock` later sets it faulty in md. A
@@ -332,5 +336,6 @@ def _may_fail_gated_io(gate: ErrorGate, *, applied_everywhere: bool) -> bool:
     """Return whether md may see the errors of a member that the cluster has failed. Other nodes
     have closed their error gates, and with `applied_everywhere` have also applied the commit."""
     if gate.phase is GatePhase.ISOLATED:
-        return applied_everywhere or gate.phase_age_s >= GATE_RELEASE_DELAY_S
+        is_due = gate.phase_age_s >= GATE_RELEASE_DELAY_S and not gate.closes_late
+        return applied_everywhere or is_due
     return gate.state.in_outage and (applied_everywhere or gate.state.failure_reported)

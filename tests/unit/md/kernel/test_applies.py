@@ -200,3 +200,29 @@ def test_a_member_that_md_fails_after_an_early_release_stops_blocking_steps(md, 
 
     found.failures.stop_waiting_for_io(failed, applied_everywhere=True)
     assert dropped.failed and not found.table.pending_failure()
+
+
+@pytest.mark.parametrize("was_last_copy", [False, True])
+def test_a_gate_that_other_nodes_may_keep_open_awaits_their_apply(
+    md, found, monkeypatch, was_last_copy
+):
+    monkeypatch.setattr("mdcluster.md.kernel.parts.member_failures.GATE_RELEASE_DELAY_S", 0)
+    target, source = found.table.members.values()
+    target.committed_in_sync = not was_last_copy
+    found.failures.close_dropped_members_gates(WITHOUT_SECOND)
+    target.committed_in_sync = True
+    found.failures.fail(source.device, 0)
+    found.failures.stop_waiting_for_io(frozenset([source.device]), applied_everywhere=False)
+    assert source.gate.phase is (GatePhase.ISOLATED if was_last_copy else GatePhase.RELEASED)
+    found.failures.stop_waiting_for_io(frozenset([source.device]), applied_everywhere=True)
+    assert source.gate.phase is GatePhase.RELEASED
+
+
+def test_an_original_that_fails_before_its_replacement_is_in_sync_is_closed_at_once(found):
+    other, original = found.table.members.values()
+    entry = replace(member(2, MemberState.RECOVERING), role=1, replacement=True)
+    replacement = replace(other, entry=entry, committed_in_sync=False, gate=None)
+    found.table.members = {**found.table.members, entry.device: replacement}
+    state = replace(WITHOUT_SECOND, members=(*WITHOUT_SECOND.members, entry))
+    found.failures.close_dropped_members_gates(state)
+    assert original.gate.phase is GatePhase.ISOLATED
