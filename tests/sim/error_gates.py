@@ -197,6 +197,8 @@ class GatedArray(MdArray):
 
     def needs_io_to_apply(self, state):
         """Whether md must write its bitmap or drain its writes to reach `state`."""
+        if any(x.faulty and x.blocked and x not in self.dropped_by(state) for x in self.members):
+            return False  # The plan refuses a state that uses a member which has failed here.
         old, legs = self.state, {leg.device for leg in self.members if not leg.faulty}
         returns = any(m.bitmap_covered and m.device not in legs for m in state.writable)
         if returns and not all(self._has_path(leg) for leg in self.members if not leg.faulty):
