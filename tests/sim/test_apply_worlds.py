@@ -53,7 +53,7 @@ PLANTED = {
         policy,
         "POLICIES",
         policy.POLICIES | {AddMember: policy.Policy.NONE},
-        Case("recovered", 0, "all paths lost", on_writer=False, later="spare"),
+        Case("grow", 0, "path lost", on_writer=False, later="spare"),
         "(9)",
     ),
 }

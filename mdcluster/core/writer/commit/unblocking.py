@@ -64,7 +64,12 @@ class Unblocking(Part):
         pipeline = self.pipelines.get(msg.key)
         if pipeline is None:
             return
+        is_news = msg.version > pipeline.applied_by.get(sender, ZERO_VERSION)
         self.applied.on_apply_ack(pipeline, sender, msg)
+        is_backed_off = pipeline.resend_ms >= self.env.timing.retry_max_ms
+        if is_news and is_backed_off and pipeline.unapplied and pipeline.stage is CommitStage.IDLE:
+            # The other nodes learn of it with the next resend, and may be waiting for that.
+            self._resends.set_timer(pipeline, restart=True)
         if self.detector.is_marked_for_fencing(sender) and not any(
             self.applied.must_be_evicted(t, sender) for t in self.pipelines.values()
         ):
