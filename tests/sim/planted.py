@@ -32,13 +32,14 @@ from mdcluster.core.model.changes import (
     FailMember,
     FailureKind,
     ForgetArray,
+    ReAddMember,
 )
 from mdcluster.core.model.cluster import Entry
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ZERO_VERSION, ArrayId, DeviceId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.quorum.election import Election
-from mdcluster.core.rules import arrays, bitmaps, snapshots
+from mdcluster.core.rules import arrays, bitmaps, policy, snapshots
 from mdcluster.core.rules.cluster.votes import is_quorum
 from mdcluster.core.rules.copies import reads, views
 from mdcluster.core.rules.geometry import needs_sync
@@ -52,6 +53,7 @@ from mdcluster.core.writer.commit.evaluation import ProposalEvaluator
 from mdcluster.core.writer.commit.outages import SuperblockOutages
 from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline, UnappliedCommit
 from mdcluster.core.writer.commit.round_planner import RoundPlanner
+from mdcluster.core.writer.commit.unblocking import Unblocking
 from mdcluster.core.writer.former_writers import FormerWriters
 from mdcluster.core.writer.joins import Joins
 from mdcluster.core.writer.reconciler import Reconciler
@@ -848,7 +850,12 @@ PLANTED: dict[str, PlantedBug] = {
         "(4)",
     ),
     "added_again_before_all_released_it": PlantedBug(
-        ((Replica, "in_use", lambda self, array, device: False),),
+        (
+            (Replica, "in_use", lambda self, array, device: False),
+            # These two rules would each make up for it in this scene.
+            (policy, "POLICIES", policy.POLICIES | {ReAddMember: policy.Policy.CAUSES_SYNC}),
+            (Unblocking, "_unblock_earlier_commit", lambda *_: None),
+        ),
         scenes.config_factory(scenes.re_added_while_follower_lags),
         "(9)",
     ),
