@@ -165,6 +165,7 @@ def install(folder):
         return real_pwritev(fd, buffers, offset, *flags)
 
     def pwrite(fd, data, offset):
+        wait_if_held(folder, images.get(fd), offset, len(data))
         check_write(fd, offset)
         if images.get(fd) and counts_down_to_zero(folder / "stall"):
             signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
