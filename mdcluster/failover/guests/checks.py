@@ -1,90 +1,162 @@
 """The findings that would break a guest's takeover. A `Hazard` would still let the guest start."""
 
-import os
-import re
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
+from pathlib import Path
 from typing import Final
+from xml.etree import ElementTree
 
-from mdcluster.core.model.failover import LayerKind
-from mdcluster.failover.guests.domain import Domain, GuestDisk, GuestError, SourceKind, parse_domain
+from mdcluster.failover.guests.domain import (
+    Domain,
+    GuestDisk,
+    GuestError,
+    Source,
+    SourceKind,
+    parse_domain,
+)
 from mdcluster.failover.guests.libvirt_files import VARIABLES_DIRECTORY, LibvirtFiles
+from mdcluster.failover.guests.locations import Location, Locator
 from mdcluster.failover.guests.safeguards import has_obstructive_hook
 from mdcluster.failover.guests.virsh import Virsh, VirshError
-from mdcluster.failover.model.records import MAPPER, Blocker, Hazard, Problem, Spec
+from mdcluster.failover.model.records import Blocker, Hazard, Problem, Spec
 
+_THIS_HOST: Final = LibvirtFiles(Path("/"))
 _DIRECT_CACHE_MODES: Final = ("none", "directsync")
 _SET_CACHE: Final = "set cache='none' with virsh edit"
 
 
-def is_on_arrays(path: str, spec: Spec) -> bool:
-    """Return whether the path is on the failover's arrays, layers or mounts.
+def uses_arrays(
+    files: LibvirtFiles, domain: Domain, spec: Spec, array_names: Collection[str] = ()
+) -> bool:
+    """Return whether a writable disk of the guest, or an image below one, is on the failover's
+    arrays. This blocks, but does not wait for their I/O.
 
-    Only the path's name is examined, since a standby has none of the devices.
+    Here and below, `array_names` are the names of all the cluster's arrays.
     """
-    patterns = [
-        rf"/dev/md[/_]{re.escape(x)}({'p' if x[-1].isdigit() else ''}\d+)?" for x in spec.arrays
-    ]
-    patterns += [f"{re.escape(x.mount_point)}/.+" for x in spec.volumes if x.mount_point]
-    for layer in spec.layers:
-        if layer.kind is LayerKind.LVM:
-            mapped = re.escape(MAPPER + layer.name.replace("-", "--"))
-            patterns += [f"/dev/{re.escape(layer.name)}/[^/]+", f"{mapped}-[^-/][^/]*"]
-        else:
-            patterns.append(re.escape(MAPPER + layer.name))
-    return any(re.fullmatch(pattern, os.path.normpath(path)) for pattern in patterns)
+    locator = Locator(files.root, spec, array_names)
+    disks = (one for one in domain.disks if not one.is_readonly)
+    sources = (one for x in disks for one in (Source(x.kind, x.source), *x.backing))
+    paths = filter(None, (path_of(files, one) for one in sources))
+    return any(locator.locate(path) is not Location.OUTSIDE for path in paths)
 
 
-def storage_problems(domain: Domain, spec: Spec) -> Iterator[Problem]:
-    """Yield the problems that a guest's writable disks would cause in a takeover, such as an unsafe
-    cache mode or a place outside the arrays of `spec`. They are the same on every host."""
-    for disk in domain.disks:
-        if not disk.is_readonly:
-            yield from _disk_problems(f"the disk {disk.target} of {domain.name}", disk, spec)
+def start_refusal(
+    files: LibvirtFiles,
+    domain: Domain,
+    spec: Spec,
+    array_names: Collection[str] = (),
+    *,
+    is_author: bool,
+) -> str | None:
+    """Return why the guest must not start on this host, or None. This can wait for the arrays.
+
+    `is_author` says that this host has written the guest's bundle. Only then are the guest's files
+    outside the arrays the ones that it last used.
+    """
+    locator = Locator(files.root, spec, array_names, may_wait=True)
+    found = chain(
+        () if is_author else _stranded_data(files, domain, locator),
+        _host_problems(files, domain, spec, locator),
+    )
+    return next((one.text for one in found if isinstance(one, Blocker)), None)
 
 
-def _disk_problems(subject: str, disk: GuestDisk, spec: Spec) -> Iterator[Problem]:
-    if disk.kind is SourceKind.NETWORK:
-        yield Hazard(
-            f"{subject} is on the network, where no fence protects it; move it to an array"
-        )
-    elif disk.kind is SourceKind.POOL:
-        yield Blocker(f"{subject} is named through a storage pool; give its path with virsh edit")
-    elif not is_on_arrays(disk.source, spec):
-        names = "/dev/md/ARRAY, or an open volume group or mount on them"
-        yield Blocker(f"{subject}, {disk.source}, is outside the failover's arrays; use {names}")
-    elif spec.layers and [disk.source] == [f"/dev/md/{array}" for array in spec.arrays]:
-        cure = "close it, and keep the host from opening a guest's volumes"
-        yield Blocker(
-            f"{subject} holds the {spec.layers[0]}, which the host has opened too; {cure}"
-        )
-    elif disk.cache == "unsafe":  # The other modes pass the guest's flushes on to the arrays.
-        yield Blocker(
-            f"{subject} has the cache mode unsafe, so a takeover would lose writes; {_SET_CACHE}"
-        )
-    elif disk.cache not in _DIRECT_CACHE_MODES:
-        yield Hazard(f"{subject} has the cache mode {disk.cache}; {_SET_CACHE}")
+def storage_problems(
+    domain: Domain, spec: Spec, files: LibvirtFiles = _THIS_HOST, array_names: Collection[str] = ()
+) -> Iterator[Problem]:
+    """Yield the problems that a guest's writable data would cause in a takeover, such as an unsafe
+    cache mode or a place outside the arrays of `spec`. This blocks."""
+    locator = Locator(files.root, spec, array_names)
+    yield from _stranded_data(files, domain, locator)
+    yield from _unsafe_disks(files, domain, locator)
 
 
-def file_problems(files: LibvirtFiles, domain: Domain, spec: Spec) -> Iterator[Problem]:
+def file_problems(
+    files: LibvirtFiles, domain: Domain, spec: Spec, array_names: Collection[str] = ()
+) -> Iterator[Problem]:
     """Yield this host's problems with starting the guest that can be found without libvirtd.
 
-    They concern its disks, boot files, bridges, secrets and name, and libvirt's hook. A `Hazard`
-    among them would still let the guest start. This reads files, and so blocks.
+    A `Hazard` among them would still let the guest start. This reads files, and so blocks.
     """
-    name = domain.name
-    yield from storage_problems(domain, spec)
+    yield from storage_problems(domain, spec, files, array_names)
+    yield from _host_problems(files, domain, spec, Locator(files.root, spec, array_names))
+
+
+def path_of(files: LibvirtFiles, source: Source) -> str | None:
+    """Return the path of an image on this host, or None if it has none."""
+    if source.kind is not SourceKind.POOL:
+        return source.name if source.kind is SourceKind.PATH else None
+    pool, _, volume = source.name.partition("/")
+    for directory in ("run", "etc"):
+        with suppress(OSError, ElementTree.ParseError):
+            root = ElementTree.parse(files.root / directory / f"libvirt/storage/{pool}.xml")
+            if target := root.findtext(".//target/path"):
+                return f"{target}/{volume}"
+    return None
+
+
+def _writable_disks(domain: Domain) -> Iterator[tuple[str, GuestDisk]]:
+    disks = (one for one in domain.disks if not one.is_readonly)
+    return ((f"the disk {one.target} of {domain.name}", one) for one in disks)
+
+
+def _stranded_data(files: LibvirtFiles, domain: Domain, locator: Locator) -> Iterator[Blocker]:
+    """Yield a problem for all data that the guest writes, and that another host would not get."""
+    name, names = domain.name, "/dev/md/ARRAY, or an open volume group or mount on them"
+    for subject, disk in _writable_disks(domain):
+        path = path_of(files, Source(disk.kind, disk.source))
+        location = locator.locate(path) if path else Location.OUTSIDE
+        if disk.kind is SourceKind.NETWORK:
+            cure = "move it to an array"
+            yield Blocker(f"{subject} is on the network, where no fence protects it; {cure}")
+        elif location is Location.OUTSIDE:
+            yield Blocker(
+                f"{subject}, {disk.source}, is outside the failover's arrays; use {names}"
+            )
+        elif location is Location.ON_ARRAYS_HERE:
+            cause = "is on the failover's arrays, but has that path only on its present host"
+            yield Blocker(f"{subject}, {disk.source}, {cause}; use {names}")
     variables = "" if files.variables_file(domain) else domain.variables
-    if variables and not is_on_arrays(variables, spec):
+    if variables and locator.locate(variables) is not Location.ON_ARRAYS:
         cure = f"move them to {VARIABLES_DIRECTORY}"
         yield Blocker(f"the UEFI variables of {name} in {variables} are not copied; {cure}")
-    if domain.tpm_source and not is_on_arrays(domain.tpm_source, spec):
+    if domain.tpm_source and locator.locate(domain.tpm_source) is not Location.ON_ARRAYS:
         yield Blocker(
             f"the TPM state of {name} in {domain.tpm_source} is not copied; use libvirt's default"
         )
+
+
+def _unsafe_disks(files: LibvirtFiles, domain: Domain, locator: Locator) -> Iterator[Problem]:
+    """Yield what endangers a takeover with the disks on the arrays. To refuse a start for one of
+    these would protect nothing."""
+    for subject, disk in _writable_disks(domain):
+        path = path_of(files, Source(disk.kind, disk.source))
+        if not path or locator.locate(path) is not Location.ON_ARRAYS:
+            continue
+        if disk.kind is SourceKind.POOL:
+            cause = "is named through a storage pool, which a takeover does not start"
+            yield Blocker(f"{subject} {cause}; name it as {path}")
+        elif disk.cache == "unsafe":  # The other modes pass the guest's flushes on to the arrays.
+            cause = "has the cache mode unsafe, so a takeover would lose writes"
+            yield Blocker(f"{subject} {cause}; {_SET_CACHE}")
+        elif disk.cache not in _DIRECT_CACHE_MODES:
+            yield Hazard(f"{subject} has the cache mode {disk.cache}; {_SET_CACHE}")
+
+
+def _host_problems(
+    files: LibvirtFiles, domain: Domain, spec: Spec, locator: Locator
+) -> Iterator[Problem]:
+    name = domain.name
+    for subject, disk in _writable_disks(domain):
+        if spec.layers and [disk.source] == [f"/dev/md/{array}" for array in spec.arrays]:
+            cure = "close it, and keep the host from opening a guest's volumes"
+            yield Blocker(
+                f"{subject} holds the {spec.layers[0]}, which the host has opened too; {cure}"
+            )
     media = (x for x in domain.disks if x.is_readonly and x.kind is SourceKind.PATH)
     for path in (*domain.boot_files, *(x.source for x in media if not x.is_optional)):
-        if not (is_on_arrays(path, spec) or files.path(path).exists()):
+        if not locator.exists(path):
             yield Blocker(f"{name} needs {path}, which is missing; install or copy it")
     for bridge in domain.bridges:
         if not (files.root / "sys/class/net" / bridge).exists():

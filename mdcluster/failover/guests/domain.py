@@ -1,9 +1,10 @@
 """The facts in a guest's XML that matter for a takeover. The XML may come from another host."""
 
 import uuid
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Final
+from typing import Final, NamedTuple
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
@@ -20,6 +21,12 @@ class SourceKind(Enum):
     PATH = auto()
     POOL = auto()  # a volume of one of libvirt's storage pools
     NETWORK = auto()
+    DEVICE = auto()  # QEMU drives a controller of the host
+
+
+class Source(NamedTuple):
+    kind: SourceKind
+    name: str  # for a pool's volume, POOL/VOLUME
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +37,8 @@ class GuestDisk:
     cache: str
     is_readonly: bool
     is_optional: bool  # the guest also starts without it
+    # The images below it. A definition often omits them, but a running guest's XML has them all.
+    backing: tuple[Source, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +67,7 @@ class Domain:
     tpm_source: str  # the path of the TPM's state, or '' for libvirt's default
     secrets: tuple[str, ...]
     has_host_devices: bool
+    xml: str = field(repr=False)  # the <domain> element, which may hold passwords
 
 
 def parse_domain(xml: str) -> Domain:
@@ -98,7 +108,7 @@ def _domain(root: Element) -> Domain:
         memory_kib=int(text("memory")),  # libvirt always writes KiB.
         machine=Machine(root.get("type", ""), text("devices/emulator"), arch, machine),
         cpu=_named_cpu(root.find("cpu")),
-        disks=tuple(filter(None, map(_disk, root.iterfind("devices/disk")))),
+        disks=tuple(one for disk in root.iterfind("devices/disk") for one in _disks(disk)),
         bridges=tuple(bridges),
         networks=tuple(values(nic.format("network"), "network")),
         boot_files=tuple(filter(None, map(text, ("os/loader", "os/kernel", "os/initrd")))),
@@ -107,6 +117,7 @@ def _domain(root: Element) -> Domain:
         tpm_source=value("devices/tpm/backend[@type='emulator']/source", "path"),
         secrets=tuple(str(uuid.UUID(one)) for one in secrets),
         has_host_devices=any(root.find(f"devices/{path}") is not None for path in passed),
+        xml=ElementTree.tostring(root, "unicode"),
     )
 
 
@@ -117,25 +128,37 @@ def _named_cpu(cpu: Element | None) -> str:
     return "" if cpu.get("check") == "none" else ElementTree.tostring(cpu, "unicode").strip()
 
 
-def _disk(disk: Element) -> GuestDisk | None:
-    """Parse a <disk> element. Return None for an empty drive."""
-    source, driver, target = disk.find("source"), disk.find("driver"), disk.find("target")
-    if source is None:
+def _disks(disk: Element) -> Iterator[GuestDisk]:
+    """Parse a <disk> element. An empty drive yields nothing. An image whose data is in a separate
+    file yields that file too."""
+    driver, target = disk.find("driver"), disk.find("target")
+    policy = disk.find("source[@startupPolicy='optional']")
+    # A transient disk's writes go to an overlay that libvirt discards.
+    is_readonly = disk.find("readonly") is not None or disk.find("transient") is not None
+    own = [disk, *disk.iterfind("source/dataStore")]
+    chain = [*disk.iterfind("backingStore"), *disk.iterfind("backingStore//backingStore")]
+    chain += disk.iterfind("backingStore//dataStore")
+    for kind, name in filter(None, map(_source, own)):
+        yield GuestDisk(
+            target="" if target is None else target.get("dev", ""),
+            kind=kind,
+            source=name,
+            cache="default" if driver is None else driver.get("cache", "default"),
+            is_readonly=is_readonly,
+            is_optional=policy is not None,
+            backing=tuple(filter(None, map(_source, chain))),
+        )
+
+
+def _source(image: Element) -> Source | None:
+    if (source := image.find("source")) is None:
         return None
-    if disk.get("type") == "network":
-        kind, name = SourceKind.NETWORK, f"{source.get('protocol')}:{source.get('name', '')}"
-    elif disk.get("type") == "volume":
-        kind, name = SourceKind.POOL, f"{source.get('pool')}/{source.get('volume')}"
-    else:
-        kind, name = SourceKind.PATH, source.get("dev") or source.get("file") or ""
-        name = name or source.get("dir") or source.get("path") or ""
-    if not name:
-        return None
-    return GuestDisk(
-        target="" if target is None else target.get("dev", ""),
-        kind=kind,
-        source=name,
-        cache="default" if driver is None else driver.get("cache", "default"),
-        is_readonly=disk.find("readonly") is not None,
-        is_optional=source.get("startupPolicy") in ("optional", "requisite"),
-    )
+    match image.get("type"):
+        case "network":
+            return Source(SourceKind.NETWORK, f"{source.get('protocol')}:{source.get('name', '')}")
+        case "volume" if source.get("pool"):
+            return Source(SourceKind.POOL, f"{source.get('pool')}/{source.get('volume')}")
+        case "nvme":
+            return Source(SourceKind.DEVICE, "an NVMe namespace")
+    name = next(filter(None, map(source.get, ("dev", "file", "dir", "path"))), None)
+    return Source(SourceKind.PATH, name) if name else None

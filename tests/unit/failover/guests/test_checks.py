@@ -31,13 +31,16 @@ async def findings(host, xml, spec=SPEC):
     return [f"hazard: {one.text}" if isinstance(one, Hazard) else one.text for one in found]
 
 
-def test_a_disk_is_judged_by_its_name():
+def test_a_disk_is_judged_by_its_name(host):
+    def is_on_arrays(path):
+        return checks.uses_arrays(host.files, parse_domain(guest_xml("web", path)), STACKED)
+
     inside = "md/pool1 md_pool1p2 md/images3 my-vg/web mapper/my--vg-web mapper/secret"
     outside = "md/pool12 md/pool my/vg mapper/my--vg--2-web mapper/secret2 sda my-vg/../sda"
-    assert all(checks.is_on_arrays(f"/dev/{name}", STACKED) for name in inside.split())
-    assert not any(checks.is_on_arrays(f"/dev/{name}", STACKED) for name in outside.split())
-    assert checks.is_on_arrays("/srv/images/web.qcow2", STACKED)
-    assert not checks.is_on_arrays("/srv/images2/web.qcow2", STACKED)
+    assert all(is_on_arrays(f"/dev/{name}") for name in inside.split())
+    assert not any(is_on_arrays(f"/dev/{name}") for name in outside.split())
+    assert is_on_arrays("/srv/images/web.qcow2")
+    assert not is_on_arrays("/srv/images2/web.qcow2")
 
 
 async def test_a_sound_guest_has_no_findings(host):
@@ -67,7 +70,7 @@ async def test_a_sound_guest_has_no_findings(host):
         (with_devices(disk_xml("/a.iso", extra="<readonly/>")), "web needs /a.iso"),
         (
             with_devices("<disk type='volume'><source pool='p' volume='v'/></disk>"),
-            "the disk  of web is named through a storage pool",
+            "the disk  of web, p/v, is outside",
         ),
         (PLAIN.replace("br0", "br1"), "web needs the bridge or interface br1"),
         (PLAIN.replace("CODE_4M", "CODE"), "web needs /usr/share/OVMF/OVMF_CODE.fd"),
