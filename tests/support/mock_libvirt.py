@@ -142,6 +142,17 @@ class MockLibvirt:
         file = self.root / f"etc/libvirt/qemu/{guest}.xml"
         return file.read_text() if file.exists() else ""
 
+    def live_definition(self, guest):
+        """Return the guest's status file, or '' if it has none."""
+        with suppress(FileNotFoundError):
+            return (self.root / f"run/libvirt/qemu/{guest}.xml").read_text()
+        return ""
+
+    def live_disks(self, guest):
+        """Return the source of each writable disk of the running guest, by target."""
+        status = self.live_definition(guest)
+        return mock_virsh.writable_disks(status[status.index("<domain ") : status.rindex("</")])
+
     def variables(self, guest):
         return self.root / f"var/lib/libvirt/qemu/nvram/{guest}_VARS.fd"
 
@@ -184,6 +195,13 @@ def writes(logs, guest):
     file = logs / guest
     lines = file.read_text().splitlines() if file.exists() else []
     return [(int(counter), node, int(pid)) for counter, node, pid in map(str.split, lines)]
+
+
+def disk_log(logs, identity):
+    """Return the records of the guest with that UUID. Each has `node`, `pid` and `disks`, and
+    either the counter that it `wrote`, or those that it `found` on its disks at a boot."""
+    file = logs / identity
+    return [json.loads(line) for line in file.read_text().split("\n")[:-1]] if file.exists() else []
 
 
 def write_violation(logs, guest):

@@ -5,23 +5,33 @@
 It keeps libvirt's files below ROOT, in libvirt's places, and prints what virsh 9.0 prints. Its own
 state is in ROOT/mock. A new verb is a function in `VERBS`.
 
-A guest reads a counter from its disk, and keeps writing the next number. It logs each acknowledged
-write, so a number that the log has twice is a lost write or a second writer. The disk /dev/md/rN
-is block N of the embedded array r. This file imports little, since it starts for every call.
+A guest reads a counter from its first disk, and keeps writing the next number to all its disks. It
+logs each acknowledged write, so a number that the log has twice is a lost write or a second writer.
+A second log, by UUID, names the disks. The disk /dev/md/rN is block N of the embedded array r, and
+an overlay is a full copy. This file imports little, since it starts for every call.
+
+No libvirtd runs between the calls, so the files of a killed guest stay until the next call.
 """
 
+import fcntl
 import json
 import os
+import re
 import signal
 import socket
 import struct
 import sys
 import time
 from xml.etree import ElementTree
+from xml.parsers import expat
 
 RUNNING, PAUSED, SHUT_OFF = 1, 3, 5
 UNKNOWN, SHUTDOWN, DESTROYED, CRASHED, MIGRATED = 0, 1, 2, 3, 4
 BY_USER, FOR_MIGRATION, IO_ERROR = 1, 2, 5
+RUNNING_REASONS = {1: "booted", 2: "migrated", 5: "unpaused", 6: "migration canceled"}
+PAUSED_REASONS = {BY_USER: "user", FOR_MIGRATION: "migration", IO_ERROR: "ioerror"}
+DEFINITIONS, STATUS, LIBRARY = "etc/libvirt/qemu", "run/libvirt/qemu", "var/lib/libvirt/qemu"
+INVALID = "Requested operation is not valid"
 BLOCK = 4096
 WRITE_PERIOD_S = 0.05
 ROOT = ""
@@ -57,8 +67,30 @@ def exists(path):
 
 
 def remove(path):
-    if exists(path):
+    try:  # noqa: SIM105 - contextlib would slow every call
         os.unlink(f"{ROOT}/{path}")
+    except FileNotFoundError:
+        pass
+
+
+def entries(directory):
+    return sorted(os.listdir(f"{ROOT}/{directory}")) if exists(directory) else []
+
+
+def remove_tree(path):
+    if exists(path):
+        import shutil  # noqa: PLC0415
+
+        shutil.rmtree(f"{ROOT}/{path}", ignore_errors=True)
+
+
+def move(old, new):
+    if exists(old):
+        os.rename(f"{ROOT}/{old}", f"{ROOT}/{new}")
+
+
+def name_option(name):
+    return f"guest={name.replace(',', ',,')},debug-threads=on"
 
 
 def pid_of(root, name):
@@ -67,13 +99,22 @@ def pid_of(root, name):
         with open(f"{root}/run/libvirt/qemu/{name}.pid") as file:
             pid = int(file.read())
         with open(f"/proc/{pid}/cmdline") as file:
-            return pid if f"guest={name}," in file.read() else 0
+            return pid if name_option(name) in file.read() else 0
     except OSError:
         return 0
 
 
 def set_state(name, state, reason):
     write(f"mock/{name}.state", f"{state} {reason}")
+    if state != SHUT_OFF and (status := read(path := f"{STATUS}/{name}.xml")):
+        words = state_words(state, reason)
+        write(path, re.sub(r"state='\w+' reason='[\w ]+'", words, status, count=1))
+
+
+def state_words(state, reason):
+    if state == RUNNING:
+        return f"state='running' reason='{RUNNING_REASONS[reason]}'"
+    return f"state='paused' reason='{PAUSED_REASONS[reason]}'"
 
 
 def state_of(name):
@@ -116,50 +157,337 @@ def call_hook(name, operation, xml):
 
 
 def live_definition(name):
-    status = read(f"run/libvirt/qemu/{name}.xml")
-    return status.removeprefix("<domstatus>").removesuffix("</domstatus>")
+    status = read(f"{STATUS}/{name}.xml")
+    return status[status.find("<domain ") :].rstrip().removesuffix("</domstatus>")
 
 
-def release(name):
+def release(name, xml):
     """libvirt ignores a failure of this step."""
     if exists("mock/mdcadm"):
-        try:  # noqa: SIM105 - contextlib would slow every call
-            call_hook(name, "release", live_definition(name))
+        try:  # noqa: SIM105
+            call_hook(name, "release", xml)
         except Refusal:
             pass
+
+
+# --- XML ---------------------------------------------------------------------------------------
+
+
+def parse(xml):
+    """Unlike ElementTree's own parser, this leaves the prefixes of namespaces as they are."""
+    builder, parser = ElementTree.TreeBuilder(), expat.ParserCreate()
+    parser.StartElementHandler, parser.EndElementHandler = builder.start, builder.end
+    parser.CharacterDataHandler = builder.data
+    try:
+        parser.Parse(xml, True)
+    except expat.ExpatError as error:
+        raise Refusal(f"(domain_definition): {error}") from None
+    return builder.close()
+
+
+def formatted(element):
+    text = ElementTree.tostring(element, "unicode").replace(" />", "/>")
+    return re.sub('="([^"\']*)"', r"='\1'", text) + "\n"
+
+
+def drop(root, is_unwanted):
+    for parent in list(root.iter()):
+        parent[:] = [child for child in parent if not is_unwanted(child)]
+
+
+def inactive(xml):
+    """Return the XML without the parts that libvirt reads only from a status file."""
+
+    def is_runtime(one):
+        if one.tag == "alias":
+            return not one.get("name", "").startswith("ua-")
+        if one.tag == "target":
+            return one.get("dev", "").startswith("vnet")
+        return one.tag in ("privateData", "mirror")
+
+    before = formatted(domain := parse(xml))
+    domain.attrib.pop("id", None)
+    drop(domain, is_runtime)
+    for one in domain.iterfind("devices/disk//*[@index]"):
+        del one.attrib["index"]
+    return xml if formatted(domain) == before else formatted(domain)
+
+
+def decorated(xml, number):
+    """Return the XML as the status file of the guest with that ID has it."""
+    domain, index = parse(inactive(xml)), 0
+    domain.set("id", str(number))
+
+    def add_alias(device, name):
+        if device.find("alias") is None:
+            ElementTree.SubElement(device, "alias", name=name)
+
+    for position, disk in enumerate(domain.iterfind("devices/disk")):
+        layer = disk
+        while layer is not None and (source := layer.find("source")) is not None:
+            (source if layer is disk else layer).set("index", str(index := index + 1))
+            node = f"<nodename type='storage' name='libvirt-{index}-storage'/>"
+            source.append(parse(f"<privateData><nodenames>{node}</nodenames></privateData>"))
+            if layer.find("backingStore") is None:
+                ElementTree.SubElement(layer, "backingStore")
+            layer = layer.find("backingStore")
+        add_alias(disk, alias := f"virtio-disk{position}")
+        disk.append(parse(f"<privateData><qom name='{alias}/virtio-backend'/></privateData>"))
+    for position, interface in enumerate(domain.iterfind("devices/interface")):
+        if interface.find("target") is None:
+            ElementTree.SubElement(interface, "target", dev=f"vnet{number - 1 + position}")
+        add_alias(interface, f"net{position}")
+    for tpm in domain.iterfind("devices/tpm"):
+        add_alias(tpm, "tpm0")
+    return formatted(domain)
+
+
+def path_of(layer):
+    """Return the source of a <disk> or a <backingStore>, or ''."""
+    source = None if layer is None else layer.find("source")
+    return "" if source is None else source.get("dev") or source.get("file") or ""
+
+
+def target_of(disk):
+    return disk.find("target").get("dev")
+
+
+def find_disk(domain, target_or_path):
+    disks = domain.iterfind("devices/disk[target]")
+    return next((x for x in disks if target_or_path in (target_of(x), path_of(x))), None)
+
+
+def writable_disks(xml):
+    disks = parse(xml).iterfind("devices/disk[target]")
+    return {target_of(x): path_of(x) for x in disks if path_of(x) and x.find("readonly") is None}
+
+
+def set_source(disk, path, *, is_block, image_format, backing=None):
+    disk[:] = [one for one in disk if one.tag not in ("source", "backingStore")]
+    disk.set("type", "block" if is_block else "file")
+    disk.insert(1, ElementTree.Element("source", {"dev" if is_block else "file": path}))
+    disk[2:2] = [] if backing is None else [backing]
+    for driver in disk.iterfind("driver"):
+        driver.set("type", image_format)
+
+
+def format_of(disk):
+    return next((x.get("type") for x in disk.iterfind("driver[@type]")), "raw")
+
+
+# --- libvirt's list of guests ------------------------------------------------------------------
+
+
+def names_in(directory):
+    return [file[:-4] for file in entries(directory) if file.endswith(".xml")]
+
+
+def all_names():
+    return sorted({*names_in(DEFINITIONS), *(x for x in names_in(STATUS) if pid_of(ROOT, x))})
+
+
+def is_persistent(name):
+    return exists(f"{DEFINITIONS}/{name}.xml")
+
+
+def uuid_of(name):
+    xml = read(f"{DEFINITIONS}/{name}.xml") or read(f"{STATUS}/{name}.xml")
+    return "".join(re.findall("<uuid>(.*?)</uuid>", xml)[:1])
+
+
+def id_of(name):
+    found = re.search(r"<domain [^>]*\bid='(\d+)'", read(f"{STATUS}/{name}.xml"))
+    return int(found[1]) if found else 0
+
+
+def look_up(word):
+    """Return a guest's name. As in virsh, an ID goes before a UUID, and a UUID before a name."""
+    names = all_names()
+    found = [x for x in names if word.isdecimal() and pid_of(ROOT, x) and id_of(x) == int(word) > 0]
+    found += [x for x in names if len(word) == 36 and uuid_of(x) == word.lower()]
+    found += [x for x in names if x == word]
+    if not found:
+        raise Refusal(f"failed to get domain '{word}'")
+    return found[0]
+
+
+def admit(xml):
+    """Return the name and the inactive XML of a guest that clashes with no other."""
+    name = (domain := parse(xml := inactive(xml))).findtext("name")
+    if not (uuid := domain.findtext("uuid")):
+        uuid = re.sub("(.{8})(.{4})(.{4})(.{4})", r"\1-\2-\3-\4-", os.urandom(16).hex(), count=1)
+        xml = xml.replace("</name>", f"</name>\n  <uuid>{uuid}</uuid>", 1)
+    known = {uuid_of(one): one for one in all_names()}
+    if known.get(uuid, name) != name:
+        raise Refusal(
+            f"operation failed: domain '{known[uuid]}' is already defined with uuid {uuid}"
+        )
+    if uuid not in known and name in known.values():
+        raise Refusal(f"operation failed: domain '{name}' already exists with uuid {uuid_of(name)}")
+    return name, xml
+
+
+def save_definition(name, xml):
+    write(f"{DEFINITIONS}/{name}.xml", f"<!--\nWARNING: AUTO-GENERATED FILE\n-->\n\n{xml}")
+
+
+def save_status(name, xml, number):
+    head = f"<domstatus {state_words(*state_of(name))} pid='{pid_of(ROOT, name)}'>"
+    monitor = f"<monitor path='/{LIBRARY}/domain-{number}/monitor.sock' type='unix'/>"
+    write(f"{STATUS}/{name}.xml", f"{head}\n  {monitor}\n  {decorated(xml, number)}</domstatus>\n")
+
+
+def lock(name, flags=0):
+    """Return a file whose lock keeps a guest's start apart from the clean-up after its last run."""
+    file = open(f"{ROOT}/mock/{name}.lock", "w")  # noqa: SIM115
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | flags)
+    except OSError:
+        file.close()
+        raise
+    return file
+
+
+def forget(name, xml, options=()):
+    """Drop a guest that neither runs nor has a definition. By default, its TPM state goes too."""
+    domain = parse(xml)
+    for backend in domain.iterfind("devices/tpm/backend"):
+        is_kept = backend.get("persistent_state") == "yes"
+        if "tpm" in options if is_kept else "keep-tpm" not in options:
+            remove_tree(f"var/lib/libvirt/swtpm/{domain.findtext('uuid')}")
+    for kind in ("snapshot", "checkpoint"):
+        remove_tree(f"{LIBRARY}/{kind}/{name}")
+    remove(f"mock/{name}.state")
+
+
+def clean_up(name):
+    """Remove what libvirt removes after a guest's stop."""
+    xml = live_definition(name)
+    remove(f"{STATUS}/{name}.xml")
+    remove(f"{STATUS}/{name}.pid")
+    if xml and not is_persistent(name):
+        forget(name, xml)
+
+
+def reap(name):
+    if exists(f"{STATUS}/{name}.xml") and not pid_of(ROOT, name):
+        if state_of(name)[1] == CRASHED:
+            log(name, "shutting down, reason=crashed")
+        clean_up(name)
+
+
+def reap_all():
+    for name in names_in(STATUS):
+        try:
+            with lock(name, fcntl.LOCK_NB):
+                reap(name)
+        except BlockingIOError:
+            pass
+
+
+def end_process(name, pid, reason):
+    xml = live_definition(name)
+    log(name, f"shutting down, reason={'migrated' if reason == MIGRATED else 'destroyed'}")
+    set_state(name, SHUT_OFF, reason)
+    os.kill(pid, signal.SIGKILL)
+    while pid_of(ROOT, name) == pid:
+        time.sleep(0.005)
+    with lock(name):
+        reap(name)
+    release(name, xml)
 
 
 # --- the verbs ---------------------------------------------------------------------------------
 
 
 def domstats(options):
-    for file in sorted(os.listdir(f"{ROOT}/etc/libvirt/qemu")):
-        if file.endswith(".xml") and options.get("domain", file[:-4]) == file[:-4]:
-            state, reason = state_of(file[:-4])
-            print(f"Domain: '{file[:-4]}'\n  state.state={state}\n  state.reason={reason}")
+    for name in [options["domain"]] if "domain" in options else all_names():
+        state, reason = state_of(name)
+        print(f"Domain: '{name}'\n  state.state={state}\n  state.reason={reason}")
 
 
 def define(options):
     with open(options["file"]) as file:
-        xml = file.read()
-    name = ElementTree.fromstring(xml).findtext("name")
-    write(f"etc/libvirt/qemu/{name}.xml", f"<!--\nWARNING: AUTO-GENERATED FILE\n-->\n\n{xml}")
+        save_definition(*admit(file.read()))
+
+
+def undefine(options):
+    for kind, label in (("nvram", "nvram"), ("tpm", "TPM")):
+        if kind in options and f"keep-{kind}" in options:
+            raise Refusal(f"{INVALID}: cannot both keep and delete {label}")
+    if not is_persistent(name := options["domain"]):
+        raise Refusal(f"{INVALID}: cannot undefine transient domain")
+    is_active = pid_of(ROOT, name)
+    xml = live_definition(name) if is_active else definition(name)
+    for kind in () if is_active else ("snapshot", "checkpoint"):
+        if (found := entries(f"{LIBRARY}/{kind}/{name}")) and f"{kind}s-metadata" not in options:
+            raise Refusal(f"{INVALID}: cannot delete inactive domain with {len(found)} {kind}s")
+    if exists(saved := f"{LIBRARY}/save/{name}.save") and "managed-save" not in options:
+        raise Refusal("Refusing to undefine while domain managed save image exists")
+    remove(saved)
+    if (variables := parse(xml).findtext("os/nvram")) and exists(variables):
+        if "nvram" in options:
+            remove(variables)
+        elif "keep-nvram" not in options:
+            raise Refusal(f"{INVALID}: cannot undefine domain with nvram")
+    remove(f"{DEFINITIONS}/autostart/{name}.xml")
+    remove(f"{DEFINITIONS}/{name}.xml")
+    if not is_active:
+        forget(name, xml, options)
+
+
+def domrename(options):
+    """The file of the UEFI variables and the log keep the old name."""
+    name, new = options["domain"], options["new-name"]
+    if pid_of(ROOT, name):
+        raise Refusal(f"{INVALID}: cannot rename active domain")
+    if exists(f"{LIBRARY}/save/{name}.save"):
+        raise Refusal(f"{INVALID}: domain with a managed saved state can't be renamed")
+    if new in all_names():
+        raise Refusal(f"{INVALID}: domain with name '{new}' already exists")
+    (domain := parse(definition(name))).find("name").text = new
+    for path in (f"{LIBRARY}/snapshot/{{}}", f"{LIBRARY}/checkpoint/{{}}", "mock/{}.state"):
+        move(path.format(name), path.format(new))
+    save_definition(new, formatted(domain))
+    remove(f"{DEFINITIONS}/{name}.xml")
 
 
 def dumpxml(options):
-    name = options["domain"]
-    is_live = pid_of(ROOT, name) and "inactive" not in options
-    print(live_definition(name) if is_live else definition(name))
+    is_active = pid_of(ROOT, name := options["domain"])
+    if not is_active or ("inactive" in options and is_persistent(name)):
+        print(definition(name))
+    elif "inactive" in options or "migratable" in options:
+        print(inactive(live_definition(name)))
+    else:
+        drop(domain := parse(live_definition(name)), lambda one: one.tag == "privateData")
+        print(formatted(domain))
 
 
 def start(options):
-    xml = definition(name := options["domain"])
-    if pid_of(ROOT, name):
+    if pid_of(ROOT, name := options["domain"]):
         raise Refusal("Domain is already active")
+    boot(name, definition(name), options)
+
+
+def create(options):
+    """A definition of the same guest stays as it is."""
+    with open(options["file"]) as file:
+        name, xml = admit(file.read())
+    if pid_of(ROOT, name):
+        raise Refusal(f"{INVALID}: domain '{name}' is already active")
+    try:
+        boot(name, xml, options)
+    except Refusal:
+        if not is_persistent(name):
+            forget(name, xml)
+        raise
+
+
+def boot(name, xml, options):
     if exists(f"mock/{name}.unstartable"):
         raise Refusal(f"Failed to start domain '{name}'\nerror: internal error: QEMU has exited")
     if "force-boot" in options:
-        remove(f"var/lib/libvirt/qemu/save/{name}.save")
+        remove(f"{LIBRARY}/save/{name}.save")
     call_hook(name, "prepare", xml)
     domain = ElementTree.fromstring(xml)
     if (variables := domain.findtext("os/nvram")) and not exists(variables):
@@ -172,18 +500,164 @@ def start(options):
 
 
 def launch(name, xml, *, is_paused):
-    """Start the guest's process, and wait until it has opened its disk."""
-    set_state(name, *((PAUSED, BY_USER) if is_paused else (RUNNING, 1)))
-    write(f"run/libvirt/qemu/{name}.xml", f"<domstatus>{xml}</domstatus>")
-    log(name, "starting up")
-    answer, answering = os.pipe()
-    actions = [(os.POSIX_SPAWN_DUP2, answering, 1)]
-    actions += [(os.POSIX_SPAWN_OPEN, 2, f"{ROOT}/mock/log", os.O_WRONLY | os.O_CREAT, 0o600)]
-    argv = [sys.executable, "-IS", __file__, ROOT, "-name", f"guest={name},debug-threads=on"]
-    os.posix_spawn(argv[0], argv, {}, file_actions=actions, setsid=True)
-    os.close(answering)
-    if (text := os.read(answer, 1000).decode()) != "ready":
-        raise Refusal(f"Failed to start domain '{name}'\nerror: Cannot access storage: {text}")
+    """Start the guest's process, and wait until it has opened its disks."""
+    with lock(name):
+        if pid_of(ROOT, name):
+            raise Refusal(f"{INVALID}: domain is already running")
+        reap(name)
+        set_state(name, *((PAUSED, BY_USER) if is_paused else (RUNNING, 1)))
+        write(f"mock/{name}.xml", xml)
+        write(f"mock/{name}.disks", json.dumps(writable_disks(xml)))
+        log(name, "starting up")
+        answer, answering = os.pipe()
+        actions = [(os.POSIX_SPAWN_DUP2, answering, 1)]
+        actions += [(os.POSIX_SPAWN_OPEN, 2, f"{ROOT}/mock/log", os.O_WRONLY | os.O_CREAT, 0o600)]
+        argv = [sys.executable, "-IS", __file__, ROOT, "-name", name_option(name)]
+        os.posix_spawn(argv[0], argv, {}, file_actions=actions, setsid=True)
+        os.close(answering)
+        if (text := os.read(answer, 1000).decode()) != "ready":
+            clean_up(name)
+            raise Refusal(f"Failed to start domain '{name}'\nerror: Cannot access storage: {text}")
+
+
+def change_running(name, domain):
+    """As in libvirt, QEMU changes its disks first, and the status file follows."""
+    pid, xml = running_pid(name), formatted(domain)
+    remove(answer := f"mock/{name}.plugged")
+    before = read(request := f"mock/{name}.disks")
+    write(request, wanted := json.dumps(writable_disks(xml)))
+    while wanted != before and not exists(answer):
+        if pid_of(ROOT, name) != pid:
+            raise Refusal("operation failed: domain is no longer running")
+        time.sleep(0.005)
+    if error := read(answer):
+        raise Refusal(f"Cannot access storage file: {error}")
+    save_status(name, xml, id_of(name))
+
+
+def change_devices(options, change):
+    """Apply `change` to the running guest, to its definition, or to both, as the options say."""
+    is_active = pid_of(ROOT, name := options["domain"])
+    is_config = "config" in options or "persistent" in options
+    is_live = "live" in options or (is_active and "config" not in options)
+    if is_live:
+        running_pid(name)
+        change(live := parse(live_definition(name)))
+    if is_config := is_config or not is_live:
+        if not is_persistent(name):
+            raise Refusal(f"{INVALID}: transient domains do not have any persistent config")
+        change(config := parse(definition(name)))
+    if is_live:
+        change_running(name, live)
+    if is_config:
+        save_definition(name, formatted(config))
+
+
+def attach_disk(options):
+    def attach(domain):
+        if find_disk(domain, options["target"]) is not None:
+            raise Refusal(f"{INVALID}: target {options['target']} already exists")
+        cache = f" cache='{options['cache']}'" if "cache" in options else ""
+        mode = "<readonly/>" if options.get("mode") == "readonly" else ""
+        inside = f"<driver name='qemu'{cache}/><target dev='{options['target']}'/>{mode}"
+        disk = parse(f"<disk type='' device='{options.get('type', 'disk')}'>{inside}</disk>")
+        is_block, image_format = options["source"].startswith("/dev/"), options.get("subdriver")
+        set_source(disk, options["source"], is_block=is_block, image_format=image_format or "raw")
+        devices = domain.find("devices")
+        disks = [position for position, one in enumerate(devices, 1) if one.tag == "disk"]
+        devices.insert(max(disks, default=0), disk)
+
+    change_devices(options, attach)
+
+
+def detach_disk(options):
+    def detach(domain):
+        if (disk := find_disk(domain, options["target"])) is None:
+            raise Refusal(f"No disk found whose source path or target is {options['target']}")
+        domain.find("devices").remove(disk)
+
+    change_devices(options, detach)
+
+
+def switch_disks(name, changes):
+    """Apply each change to a disk of the running guest. The definition follows only for a disk that
+    has the same target and source there."""
+    running_pid(name)
+    live = parse(inactive(live_definition(name)))
+    config = parse(definition(name) if is_persistent(name) else "<domain/>")
+    before = formatted(config)
+    for target, change in changes.items():
+        if (disk := find_disk(live, target)) is None:
+            raise Refusal(f"invalid argument: disk '{target}' not found in domain")
+        twin, path = find_disk(config, target_of(disk)), path_of(disk)
+        change(disk)
+        if path_of(twin) == path:
+            change(twin)
+    change_running(name, live)
+    if formatted(config) != before:
+        save_definition(name, formatted(config))
+
+
+def create_image(path):
+    if not path.startswith("/dev/") and not exists(path):
+        write(path, "")
+
+
+def snapshot_create_as(options):
+    """Only external snapshots of a running guest, with a --diskspec for each of its disks."""
+
+    def overlay(spec):
+        def change(disk):
+            backing = ElementTree.Element("backingStore", type=disk.get("type"))
+            ElementTree.SubElement(backing, "format", type=format_of(disk))
+            backing.extend(one for one in disk if one.tag in ("source", "backingStore"))
+            create_image(spec["file"])
+            is_block = spec.get("stype") == "block"
+            set_source(disk, spec["file"], is_block=is_block, image_format="qcow2", backing=backing)
+
+        return change
+
+    running_pid(name := options["domain"])
+    if "disk-only" not in options:
+        raise Refusal("Operation not supported: internal snapshots of a VM with pflash firmware")
+    specs = (one.split(",") for one in options.get("diskspec", ()))
+    specs = {target: dict(x.split("=", 1) for x in rest) for target, *rest in specs}
+    for target in writable_disks(live_definition(name)).keys() - specs.keys():
+        cause = f"source for disk '{target}' is not a regular file"
+        raise Refusal(f"unsupported configuration: {cause}; refusing to generate its name")
+    switch_disks(name, {x: overlay(one) for x, one in specs.items() if one.get("snapshot") != "no"})
+    if "no-metadata" not in options:
+        label = options.get("name") or str(int(time.time()))
+        write(f"{LIBRARY}/snapshot/{name}/{label}.xml", "<domainsnapshot/>")
+
+
+def blockcopy(options):
+    """Only with --pivot."""
+
+    def change(disk):
+        create_image(options["dest"])
+        is_block, image_format = "blockdev" in options, options.get("format") or format_of(disk)
+        set_source(disk, options["dest"], is_block=is_block, image_format=image_format)
+
+    running_pid(name := options["domain"])
+    if is_persistent(name) and "transient-job" not in options:
+        raise Refusal(f"{INVALID}: domain is not transient")
+    switch_disks(name, {options["path"]: change})
+
+
+def blockcommit(options):
+    """Only with --pivot. The active layer goes into the bottom of the chain, or with --shallow into
+    the next layer."""
+
+    def change(disk):
+        if not (chain := disk.findall(".//backingStore[source]")):
+            raise Refusal(f"invalid argument: top '{path_of(disk)}' in chain has no backing file")
+        base = chain[0 if "shallow" in options else -1]
+        is_block, image_format = base.get("type") == "block", base.find("format").get("type")
+        rest = base.find("backingStore")
+        set_source(disk, path_of(base), is_block=is_block, image_format=image_format, backing=rest)
+
+    switch_disks(options["domain"], {options["path"]: change})
 
 
 def shutdown(options):
@@ -191,13 +665,7 @@ def shutdown(options):
 
 
 def destroy(options):
-    pid = running_pid(name := options["domain"])
-    log(name, "shutting down, reason=destroyed")
-    set_state(name, SHUT_OFF, DESTROYED)
-    os.kill(pid, signal.SIGKILL)
-    while pid_of(ROOT, name):
-        time.sleep(0.005)
-    release(name)
+    end_process(options["domain"], running_pid(options["domain"]), DESTROYED)
 
 
 def suspend(options):
@@ -233,7 +701,8 @@ def on_host(uri, work):
 def migrate(options):
     """As with libvirtd, the job outlasts its virsh."""
     running_pid(name := options["domain"])
-    live, xml = live_definition(name), definition(name)
+    live = inactive(live_definition(name))
+    xml = definition(name) if is_persistent(name) else live
     if "xml" in options:
         with open(options["xml"]) as file:
             live = xml = file.read()  # as in libvirt's qemuMigrationSrcRun
@@ -253,7 +722,7 @@ def migrate(options):
     for _ in range(3):
         os.open(os.devnull, os.O_RDWR)
     try:
-        run_migration(name, options["desturi"], live, xml, is_suspended="suspend" in options)
+        run_migration(name, live, xml, options)
     except Refusal as refusal:
         error = str(refusal)
     else:
@@ -278,19 +747,20 @@ def state_files(xml):
     return [path for path in (domain.findtext("os/nvram"), tpm) if path]
 
 
-def run_migration(name, uri, live, xml, *, is_suspended):
-    pid = running_pid(name)
-    files = {path: read(path) for path in state_files(xml)}
+def run_migration(name, live, xml, options):
+    pid, uri, files = running_pid(name), options["desturi"], {}
     hold_at(name, "copying")
 
     def arrive():
         if pid_of(ROOT, name) or exists(f"mock/{name}.unstartable"):
             raise Refusal("internal error: QEMU has exited on the target")
-        admitted = call_hook(name, "migrate", live)
+        _, admitted = admit(call_hook(name, "migrate", live))
         call_hook(name, "prepare", admitted)
-        for path, text in {f"etc/libvirt/qemu/{name}.xml": xml, **files}.items():
+        for path, text in files.items():
             write(path, text)
         launch(name, admitted, is_paused=True)
+        if "persistent" in options:
+            save_definition(name, inactive(xml))
 
     if running_pid(name) != pid:
         raise Refusal("operation failed: domain is no longer running")
@@ -298,10 +768,10 @@ def run_migration(name, uri, live, xml, *, is_suspended):
     try:
         while not exists(f"mock/{name}.{pid}.halted") and pid_of(ROOT, name) == pid:
             time.sleep(0.005)
-        counter = read(f"mock/{name}.{pid}.halted")
-        files[f"mock/{name}.memory"] = counter
+        files |= {path: read(path) for path in state_files(live) if exists(path)}
+        files[f"mock/{name}.memory"] = read(f"mock/{name}.{pid}.halted")
         on_host(uri, arrive)
-        if not is_suspended:
+        if "suspend" not in options:
             on_host(uri, lambda: set_state(name, RUNNING, 2))
         hold_at(name, "arrived")
         if exists(f"mock/{name}.loses-reply") or pid_of(ROOT, name) != pid:
@@ -311,12 +781,9 @@ def run_migration(name, uri, live, xml, *, is_suspended):
             remove(f"mock/{name}.{pid}.halted")
             set_state(name, RUNNING, 6)
         raise
-    log(name, "shutting down, reason=migrated")
-    set_state(name, SHUT_OFF, MIGRATED)
-    os.kill(pid, signal.SIGKILL)
-    while pid_of(ROOT, name) == pid:
-        time.sleep(0.005)
-    release(name)
+    if "undefinesource" in options:
+        remove(f"{DEFINITIONS}/{name}.xml")
+    end_process(name, pid, MIGRATED)
     hold_at(name, "gone")
 
 
@@ -355,7 +822,15 @@ def compare_cpu(options):
 VERBS = {
     "domstats": domstats,
     "define": define,
+    "undefine": undefine,
+    "domrename": domrename,
     "dumpxml": dumpxml,
+    "create": create,
+    "attach-disk": attach_disk,
+    "detach-disk": detach_disk,
+    "snapshot-create-as": snapshot_create_as,
+    "blockcopy": blockcopy,
+    "blockcommit": blockcommit,
     "start": start,
     "shutdown": shutdown,
     "destroy": destroy,
@@ -368,7 +843,19 @@ VERBS = {
     "domcapabilities": domcapabilities,
     "hypervisor-cpu-compare": compare_cpu,
 }
-WITH_VALUE = ("connect", "domain", "file", "desturi")
+POSITIONAL = {
+    "define": ("file",),
+    "create": ("file",),
+    "domrename": ("domain", "new-name"),
+    "attach-disk": ("domain", "source", "target"),
+    "detach-disk": ("domain", "target"),
+    "snapshot-create-as": ("domain", "name"),
+    "blockcopy": ("domain", "path", "dest"),
+    "blockcommit": ("domain", "path"),
+    "migrate": ("domain", "desturi"),
+}
+WITH_VALUE = {"connect", "diskspec", "cache", "subdriver", "type", "mode", "format"}
+WITH_VALUE |= {name for names in POSITIONAL.values() for name in names} - {"name"}
 
 
 def shell():
@@ -390,8 +877,9 @@ def virsh(words):
         name, has_value, value = word.removeprefix("--").partition("=")
         if not word.startswith("--"):
             plain.append(word)
-        else:
-            options[name] = words.pop(0) if name in WITH_VALUE and not has_value else value
+            continue
+        value = words.pop(0) if name in WITH_VALUE and not has_value else value
+        options[name] = [*options.get(name, ()), value] if name == "diskspec" else value
     try:
         connect(options.get("connect", ""))
     except Refusal as refusal:
@@ -400,12 +888,16 @@ def virsh(words):
         shell()
         return
     verb, *rest = plain
-    options |= dict(zip(("file" if verb == "define" else "domain", "desturi"), rest, strict=False))
+    unnamed = (name for name in POSITIONAL.get(verb, ("domain",)) if name not in options)
+    options |= dict(zip(unnamed, rest, strict=False))
     while exists("mock/hung"):
         time.sleep(0.02)
     try:
         if exists("mock/stopped"):
             raise Refusal("failed to connect to the hypervisor")
+        reap_all()
+        if "domain" in options:
+            options["domain"] = look_up(options["domain"])
         VERBS[verb](options)
     except Refusal as refusal:
         sys.exit(f"error: {refusal}")
@@ -440,6 +932,9 @@ class NbdDisk:
     def write(self, data):
         self._request(1, 1, data)
 
+    def close(self):
+        self._socket.close()
+
 
 class FileDisk:
     def __init__(self, path):
@@ -451,9 +946,11 @@ class FileDisk:
     def write(self, data):
         os.pwrite(self._fd, data, 0)
 
+    def close(self):
+        os.close(self._fd)
 
-def open_disk(name, host):
-    source = ElementTree.fromstring(definition(name)).find("devices/disk/source").get("dev")
+
+def open_disk(source, host):
     if exists(source):
         return FileDisk(f"{ROOT}/{source}")
     array = (device := os.path.basename(source)).rstrip("0123456789")
@@ -461,46 +958,117 @@ def open_disk(name, host):
     return NbdDisk(f"{host['run_dir']}/nbd/{array}.sock", int(device[len(array) :] or 0))
 
 
+class Guest:
+    """The process that stands for QEMU."""
+
+    def __init__(self, name):
+        self.name, self.host, self.xml = (
+            name,
+            json.loads(read("mock/host")),
+            read(f"mock/{name}.xml"),
+        )
+        self.request, self.sources, self.disks = "{}", {}, {}
+        # A guest that has arrived continues from its memory, however old that is.
+        self.counter = int(memory) if (memory := read(f"mock/{name}.memory")) else None
+        remove(f"mock/{name}.memory")
+        self.writes, self.disk_log = (
+            os.open(f"{self.host['logs']}/{file}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+            for file in (name, parse(self.xml).findtext("uuid"))
+        )
+
+    def plug(self, request):
+        """Open the disks. A target with another source gets a copy of its data.
+
+        Any disk but the first may be missing if it is on no array, and is then left out.
+        """
+        wanted = json.loads(request)
+        sources = {
+            target: source
+            for position, (target, source) in enumerate(wanted.items())
+            if not position or source.startswith("/dev/md/") or os.path.isfile(f"{ROOT}/{source}")
+        }
+        new = {x: open_disk(y, self.host) for x, y in sources.items() if self.sources.get(x) != y}
+        for target in new.keys() & self.disks.keys():
+            new[target].write(self.disks[target].read().ljust(BLOCK, b"\0"))
+        for target, disk in self.disks.items():
+            if target in new or target not in sources:
+                disk.close()
+        self.disks = {target: new.get(target) or self.disks[target] for target in sources}
+        self.request, self.sources = request, sources
+
+    def follow_requests(self):
+        if (request := read(f"mock/{self.name}.disks")) not in ("", self.request):
+            try:
+                self.plug(request)
+            except OSError as error:
+                write(f"mock/{self.name}.disks", self.request)
+                write(f"mock/{self.name}.plugged", str(error))
+            else:
+                write(f"mock/{self.name}.plugged", "")
+
+    def record(self, **facts):
+        facts |= {"node": self.host["node"], "pid": os.getpid(), "disks": self.sources}
+        os.write(self.disk_log, f"{json.dumps(facts)}\n".encode())
+
+    def count(self):
+        if exists(f"mock/{self.name}.io-error"):
+            raise OSError
+        if self.counter is None:
+            found = {target: int.from_bytes(x.read()[:8]) for target, x in self.disks.items()}
+            self.record(found=found)
+            self.counter = next(iter(found.values()), 0)
+        for disk in self.disks.values():
+            disk.write((self.counter + 1).to_bytes(8).ljust(BLOCK, b"\0"))
+        self.counter += 1
+        self.record(wrote=self.counter)
+        os.write(self.writes, f"{self.counter} {self.host['node']} {os.getpid()}\n".encode())
+
+    def shut_down(self):
+        if exists(f"mock/{self.name}.writes-at-shutdown"):
+            for path in state_files(self.xml):
+                write(path, f"shut down on {self.host['node']}")
+        log(self.name, "shutting down, reason=shutdown")
+        set_state(self.name, SHUT_OFF, SHUTDOWN)
+        for disk in self.disks.values():
+            disk.close()
+        if not exists("mock/stopped"):
+            with lock(self.name):
+                clean_up(self.name)
+
+
 def run_guest(name):
-    host, presses = json.loads(read("mock/host")), []
+    guest, presses = Guest(name), []
     signal.signal(signal.SIGUSR1, lambda *_: presses.append(1))
-    write(f"run/libvirt/qemu/{name}.pid", str(os.getpid()))
+    write(f"{STATUS}/{name}.pid", str(os.getpid()))
+    write(f"{STATUS}/last-id", str(number := int(read(f"{STATUS}/last-id") or 0) + 1))
+    save_status(name, guest.xml, number)
     try:
-        disk = open_disk(name, host)
+        guest.plug(read(f"mock/{name}.disks"))
     except OSError as error:
         os.write(1, str(error).encode())
         return
-    # A guest that has arrived continues from its memory, however old that is.
-    counter = int(memory) if (memory := read(f"mock/{name}.memory")) else None
-    remove(f"mock/{name}.memory")
-    os.write(1, b"ready")
-    writes = os.open(f"{host['logs']}/{name}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    try:  # noqa: SIM105
+        os.write(1, b"ready")
+    except BrokenPipeError:
+        pass  # libvirtd goes on with a start whose virsh was killed.
     while exists("mock/host"):
+        guest.follow_requests()
         if read(f"mock/{name}.state").startswith(str(RUNNING)):
             if presses and not exists(f"mock/{name}.deaf"):
-                if exists(f"mock/{name}.writes-at-shutdown"):
-                    for path in state_files(definition(name)):
-                        write(path, f"shut down on {host['node']}")
-                log(name, "shutting down, reason=shutdown")
-                set_state(name, SHUT_OFF, SHUTDOWN)
+                guest.shut_down()
                 return
             try:
-                if exists(f"mock/{name}.io-error"):
-                    raise OSError
-                counter = int.from_bytes(disk.read()[:8]) if counter is None else counter
-                disk.write((counter + 1).to_bytes(8).ljust(BLOCK, b"\0"))
-                counter += 1
-                os.write(writes, f"{counter} {host['node']} {os.getpid()}\n".encode())
+                guest.count()
             except OSError:
                 set_state(name, PAUSED, IO_ERROR)
         elif read(f"mock/{name}.state") == f"{PAUSED} {FOR_MIGRATION}":
-            write(f"mock/{name}.{os.getpid()}.halted", str(counter or ""))
+            write(f"mock/{name}.{os.getpid()}.halted", str(guest.counter or ""))
         time.sleep(WRITE_PERIOD_S)
 
 
 if __name__ == "__main__":
     ROOT = sys.argv[1]
     if sys.argv[2] == "-name":
-        run_guest(sys.argv[3].removeprefix("guest=").partition(",")[0])
+        run_guest(sys.argv[3].removeprefix("guest=").rpartition(",")[0].replace(",,", ","))
     else:
         virsh(sys.argv[2:])

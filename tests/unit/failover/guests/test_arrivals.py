@@ -36,7 +36,7 @@ async def test_a_host_that_admits_guests_starts_none(hosts, receiver):
     a, b = hosts
     b.define_all()
     assert "does not run it on this host" in b.virsh("start", "db", check=False).stderr
-    a.virsh("migrate", "--suspend", "web", TO_B)
+    a.virsh("migrate", "--persistent", "--suspend", "web", TO_B)
     assert (a.running(), b.running()) == (["db"], ["web"])
     b.virsh("destroy", "web")
     assert "does not run it on this host" in b.virsh("start", "web", check=False).stderr
@@ -51,7 +51,7 @@ async def test_a_host_that_admits_guests_starts_none(hosts, receiver):
 @pytest.mark.parametrize("how", ["crash", "destroy"])
 async def test_the_files_of_an_arrived_guest_outlast_the_senders_bundle(hosts, receiver, how):
     a, b = hosts
-    a.virsh("migrate", "--suspend", "web", TO_B)
+    a.virsh("migrate", "--persistent", "--suspend", "web", TO_B)
     b.virsh("resume", "web")
     assert await receiver.is_up()
     b.set_state("web", "newer")
@@ -77,7 +77,7 @@ async def test_an_arrival_outdates_the_senders_files_although_nothing_has_change
     digest = a.copies.latest
     await pack_shared(a, digest)
     await b.fetch(a, digest)
-    a.virsh("migrate", "web", TO_B)
+    a.virsh("migrate", "--persistent", "web", TO_B)
     await pack_shared(b, digest)
     await a.fetch(b, digest)
     a.set_state("web", "blank")  # A later migration back to this host has failed halfway.
@@ -90,7 +90,7 @@ async def test_an_arriving_copy_is_not_packed_although_its_host_had_the_current_
     digest = a.copies.latest
     b.store.set_applied("web", b.store.bundle(digest, "web").stamp)
     b.copies = BundleCopies(b.state_dir, "g", b.files, Workers(), lambda _: True)
-    a.virsh("migrate", "--suspend", "web", TO_B)
+    a.virsh("migrate", "--persistent", "--suspend", "web", TO_B)
     b.set_state("web", "blank")
     assert expanded((await pack_shared(b, digest)).contents.variables) == b"first"
 
@@ -99,7 +99,7 @@ async def test_an_arriving_copy_is_not_packed_although_its_host_had_the_current_
 async def test_a_host_that_has_missed_the_end_of_a_migration_does_not_outdate_the_survivor(hosts):
     a, b = hosts
     digest = a.copies.latest
-    a.virsh("migrate", "web", TO_B)
+    a.virsh("migrate", "--persistent", "web", TO_B)
     b.set_state("web", "stale")
     a.set_state("web", "restarted")
     await a.pack(digest, epoch=3, taken=["web"])
@@ -110,7 +110,7 @@ async def test_a_host_that_has_missed_the_end_of_a_migration_does_not_outdate_th
 @pytest.mark.usefixtures("receiver")
 async def test_the_sender_does_not_wait_for_a_copy_that_has_ended(hosts, monkeypatch):
     a, b = hosts
-    a.virsh("migrate", "--suspend", "web", TO_B)
+    a.virsh("migrate", "--persistent", "--suspend", "web", TO_B)
     b.virsh("destroy", "web")
     a.record(duty=DutyProgress(guest="web", peer="b"))
     a.assign(1, Duty.SEND)
