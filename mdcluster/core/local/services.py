@@ -43,7 +43,7 @@ from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.fitness import Condition, doubtful_failovers
-from mdcluster.core.rules.failover.guests import guests_off
+from mdcluster.core.rules.failover.guests import guest_names, guests_off
 
 _URGENCY = {Action.RUN: 0, Action.STOP: 1, Action.ABORT: 2}
 
@@ -200,6 +200,7 @@ class LocalServices:
             failover.config.services,
             tuple(self._replica.states[array].name for array in failover.arrays),
             revision=ownership.revision,
+            guests=guest_names(failover),
             off=guests_off(failover),
             definitions=failover.definitions,
             turn=failover.turn,

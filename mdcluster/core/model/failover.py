@@ -89,7 +89,12 @@ class Services:
     array_parts: tuple[ArrayPart, ...] = added((), since=9)
     binds: tuple[Bind, ...] = added((), since=9)
     more_addresses: tuple[str, ...] = added((), since=9)  # those after `address`
-    guests: tuple[str, ...] = added((), since=9)  # libvirt's domains, which start last, in order
+    guests: tuple[str, ...] = added((), since=9)  # the guests that start first, in this order
+    libvirt: bool = added(False, since=10)  # It runs guests, even if `guests` names none.
+
+    @property
+    def runs_guests(self) -> bool:
+        return self.libvirt or bool(self.guests)
 
     @property
     def arrays(self) -> tuple[ArrayId, ...]:
@@ -174,7 +179,7 @@ class GuestState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class GuestNote:
-    index: int  # of `Services.guests`
+    index: int  # of `guest_names(failover)`
     state: GuestState
 
 
@@ -224,11 +229,15 @@ class Failover:
     former_services: Services | None = added(None, since=9)
     failed_change: str = added("", since=9)  # why the owner has undone the latest change
     guests: tuple[GuestNote, ...] = added((), since=9)  # those that are not running
-    # The digest of the guests' definitions. A host starts guests only from these definitions.
+    # Until there is a `pool`, this digest names the definitions in the hosts' state directories.
     definitions: str = added("", since=9)
     migration: Migration | None = added(None, since=9)
     turn: int = added(0, since=9)  # It rises whenever a holder's `Duty` may have changed.
     moves_cold: bool = added(False, since=9)  # The pending move shuts the guests down.
+    # The guests in the guest area, as an owner has last reported them, or None if none has.
+    pool: tuple[str, ...] | None = added(None, since=10)
+    # Until there is a `pool`, only this node can start the guests, since only its libvirt has them.
+    importer: str = added("", since=10)
 
     @property
     def failure_count(self) -> int:
@@ -286,6 +295,7 @@ class Order:
     services: Services | None = None  # only for `RUN`; the agent remembers what it has started
     array_names: tuple[str, ...] = ()  # for each of `services.volumes`
     revision: int = 0  # A higher one asks the agent to change the running services.
+    guests: tuple[str, ...] = ()  # those that the cluster knows; a start leaves any other one off
     off: tuple[str, ...] = ()  # the guests that a start leaves out
     definitions: str = ""  # as in `Failover`
     turn: int = 0  # A higher one asks the agent to change its duty.
@@ -329,6 +339,7 @@ class ServiceStatus:
     # The agent has taken up the duty of this turn. For `SEND`, it has also finished with it.
     turn: int = added(0, since=9, optional=True)
     duty_error: Text = added("", since=9, optional=True)  # why it cannot send or receive
+    pool: tuple[str, ...] | None = added(None, since=10, optional=True)  # None if not known yet
 
 
 @dataclass(frozen=True, slots=True)

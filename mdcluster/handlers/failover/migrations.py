@@ -7,6 +7,7 @@ from typing import Final, TypeVar
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.failover import Failover, Mode, Stage
 from mdcluster.core.model.ids import NodeId
+from mdcluster.core.rules.failover.guests import has_guests
 from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.failover.migration import obstacle
 from mdcluster.errors import MdclusterError
@@ -23,7 +24,7 @@ A = TypeVar("A")
 def _has_live_guests(failover: Failover) -> bool:
     """Return whether a move of the failover would begin a live migration."""
     is_live = failover.ownership and failover.ownership.stage in (Stage.STARTING, Stage.RUNNING)
-    return bool(is_live and failover.config.services.guests and failover.mode is Mode.AUTOMATIC)
+    return bool(is_live and has_guests(failover) and failover.mode is Mode.AUTOMATIC)
 
 
 async def why_impossible(

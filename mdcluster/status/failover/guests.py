@@ -8,7 +8,7 @@ from mdcluster.control.failover import FailoverInfo, GuestInfo, guest_text, trou
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.failover import Failover, GuestState, Phase, Stage
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules.failover.guests import guest_states
+from mdcluster.core.rules.failover.guests import guest_names, guest_states
 
 _ENDS: Final[dict[str, str]] = {
     GuestState.CRASHED: "you fix the cause in its log in /var/log/libvirt/qemu on {owner}, and "
@@ -29,7 +29,7 @@ def guest_infos(failover: Failover) -> tuple[GuestInfo, ...]:
         usual = (Stage.STOPPING if stage is Stage.RELEASING else stage).value
     return tuple(
         GuestInfo(name, notes[name].value if name in notes else usual)
-        for name in failover.config.services.guests
+        for name in guest_names(failover)
     )
 
 

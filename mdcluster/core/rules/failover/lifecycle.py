@@ -22,7 +22,7 @@ from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.rules.failover import nesting
-from mdcluster.core.rules.failover.guests import guest_states, with_definitions, with_guest_states
+from mdcluster.core.rules.failover.guests import guest_states, with_guest_states, with_origin
 from mdcluster.core.timing import Timing
 
 Arrays = Mapping[ArrayId, ArrayState]
@@ -151,10 +151,12 @@ def change_failover(
             return replace(
                 cluster, drained=(*kept, node) if on else tuple(kept), failovers=failovers
             )
-        case changes.SetFailover(config, definitions):
+        case changes.SetFailover(config, definitions, importer):
             result = _configure(cluster, config, arrays)
             if isinstance(result, Failover):
-                result = with_definitions(result, definitions)
+                result = with_origin(result, definitions, importer)
+                if importer and result.importer and not result.ownership:
+                    result = replace(result, target=importer)
         case changes.SetFailoverMode() | changes.MoveFailover():
             result = _command(cluster, change, arrays)
         case _:
@@ -176,7 +178,7 @@ def _after_drain(cluster: ClusterState, failover: Failover, change: changes.SetD
 
 
 def _moving_cold(failover: Failover, *, cold: bool) -> Failover:
-    return replace(failover, moves_cold=cold and bool(failover.config.services.guests))
+    return replace(failover, moves_cold=cold and failover.config.services.runs_guests)
 
 
 def _free_to_leave(failover: Failover) -> Failover:

@@ -95,7 +95,7 @@ def obstacle(services: Services) -> str | None:
 
 
 def moves_live(failover: Failover) -> bool:
-    return bool(failover.config.services.guests) and not failover.moves_cold
+    return failover.config.services.runs_guests and not failover.moves_cold
 
 
 def begun(failover: Failover, peer: Incarnation) -> Failover:
