@@ -5,7 +5,7 @@ import textwrap
 from pathlib import Path
 from typing import Final
 
-from mdcluster.tools.cli.options import CliMode, Option, OptionKind, OptionSupport
+from mdcluster.tools.cli.options import Option, OptionSupport
 from mdcluster.tools.cli.table import OPTION_GROUPS, OPTIONS
 from mdcluster.tools.cli.verb_help import GENERAL_EXIT_CODES, VERB_HELP, description, options_of
 
@@ -16,15 +16,15 @@ _MDADM_MD: Final = """\
 
 `mdcadm` takes the command line of mdadm 4.0 to 4.6. The differences below apply to cluster arrays.
 Most commands on other arrays go to the real mdadm unchanged; `--create` never does. `man mdcadm`
-describes every option and exit code; `mdcadm --VERB --help` describes one verb.
+describes the options and exit codes; `mdcadm --VERB --help` describes one verb.
 
 * **Scope.** A change takes effect on every node. `--stop` and `--assemble` take `--local` for one.
 * **Levels.** Only raid1, and raid10 with the near layout, can be shared. Metadata is always 1.2.
 * **`--scan`** covers the cluster's arrays, which need no mdadm.conf. For the host's own arrays, run
   mdadm. `--examine --scan` lists both.
-* **`--assemble`** keeps the array's name. A start needs `--run` only if a member that was in sync
-  is missing, whatever `--no-degraded` says. If you list members, the others with data are
-  marked faulty.
+* **`--assemble`** keeps the array's name, unless you give `--update=name`. A start needs `--run`
+  only if a member that was in sync is missing, whatever `--no-degraded` says. If you list members,
+  the others with data are marked faulty.
 * **`--force`** with `--create` or `--add` never overwrites a member of another array of the
   cluster. Run `--zero-superblock` first.
 * **`--grow`** changes the size, the bitmap, or the number of devices of a raid1. Nothing that moves
@@ -183,12 +183,6 @@ EXAMPLES: Final = (
      "mdcadm --detail --json /dev/md/data", "mdcadm --detail --test /dev/md/data"),
 )  # fmt: skip
 """The man page's examples, each a title followed by commands. Tests parse the commands."""
-_SUPPORT_TEXTS: Final = {
-    OptionSupport.SAME: "As in mdadm.",
-    OptionSupport.CLUSTER: "As in mdadm, for all nodes.",
-    OptionSupport.DIFFERS: "Differs from mdadm.",
-    OptionSupport.MDCADM_ONLY: "Not in mdadm.",
-}
 _ENVIRONMENT: Final = {
     "MDCLUSTER_SOCKET": "control socket of the daemon; /run/mdcluster/control.sock if unset",
     "MDCADM_MDADM": "program that handles commands on local arrays; mdadm if unset",
@@ -218,8 +212,9 @@ def _man_page() -> str:
         ".BR mdadm (8)\nunchanged, but never \\-\\-create.\n"
         ".PP\nWith the kernel driver, an array is /dev/md/NAME; one named N, from 0 to 511, is\n"
         "/dev/mdN as well, unless the host has an array of its own there.\n",
-        ".PP\nEvery long option of mdadm 4.0 to 4.6 is listed here, with the modes in which it is\n"
-        "valid and how it compares with mdadm's; any exception is in its description.\n"
+        ".PP\nThe options of mdadm 4.0 to 4.6 work as in mdadm, unless their description says\n"
+        "otherwise. Those that cluster arrays refuse are left out here; MDADM.md in the manual\n"
+        "lists them.\n"
         "mdadm silently drops an action that no device follows, and one of two options that\n"
         "contradict each other. mdcadm refuses most of these.\n",
         ".SH COMMANDS\n",
@@ -227,7 +222,8 @@ def _man_page() -> str:
         ".SH OPTIONS\n",
     ]
     for title, group in OPTION_GROUPS.items():
-        if others := [option for option in group if option not in verbs]:
+        accepted = (option for option in group if option.support is not OptionSupport.REFUSED)
+        if others := [option for option in accepted if option not in verbs]:
             parts.append(f".SS {title}\n")
             parts += [_man_item(_man_names(one), _man_description(one)) for one in others]
     special = ((verb.name, VERB_HELP[verb.name].exit_codes) for verb in verbs)
@@ -265,13 +261,8 @@ def _man_names(option: Option) -> str:
 
 
 def _man_description(option: Option) -> str:
-    modes = "any" if set(option.modes) == set(CliMode) else ", ".join(option.modes)
-    sentences = (
-        description(option),
-        "" if option.kind is OptionKind.MODE else f"Mode: {option.required_mode or modes}.",
-        _SUPPORT_TEXTS.get(option.support, ""),
-    )
-    return " ".join(filter(None, sentences))
+    differs = option.support is OptionSupport.DIFFERS
+    return description(option) + (" Differs from mdadm." if differs else "")
 
 
 def _man_item(name: str, text: str) -> str:

@@ -115,8 +115,7 @@ def _vendor_kernel() -> Iterator[str]:
     if kernel_version() < OLDEST_KERNEL_SERIES:
         yield (
             "this kernel gets the work-arounds for old md by its version number, whatever its "
-            "vendor has backported, so syncs can be slower and a raid1 without error gates reads "
-            "from one member; keep the gates on, or use Linux 6.12"
+            "vendor has backported, so syncs can be slower; use Linux 6.12"
         )
 
 

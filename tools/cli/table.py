@@ -265,7 +265,9 @@ _SETUP_OPTIONS: Final = (
     _own_modifier("fence-agent", "with --setup: a fence agent, as NAME[,KEY=VALUE...]", "AGENT",
         default_mode=CliMode.MISC),
     _own_modifier("short-timings", "with --setup: fence sooner, but tolerate shorter pauses",
-        default_mode=CliMode.MISC),
+        default_mode=CliMode.MISC,
+        note="a pause of over 2 s can reset hosts that have a watchdog, and storage that executes "
+        "a write over 8 s late can corrupt the data"),
     _own_modifier("yes", "carry out the plan without asking; optional cures need --fix",
         default_mode=CliMode.MISC),
 )

@@ -48,7 +48,8 @@ def test_every_option_of_the_installed_mdadm_is_in_the_table() -> None:
         )
         found |= set(re.findall(r"^ +--([a-z-]+)", more.stdout, re.MULTILINE))
     headings = re.findall(r"^\.(?:B|SS) (.*)", FILES["docs/man/mdcadm.8"].replace("\\-", "-"), re.M)
-    assert not found - set(re.findall(r"--([a-z-]+)", " ".join(headings)))
+    refused = FILES["docs/reference/MDADM.md"].split("These options are refused")[1]
+    assert not found - set(re.findall(r"--([a-z-]+)", " ".join([*headings, refused])))
 
 
 def test_the_examples_of_the_manual_page_are_commands() -> None:
