@@ -101,7 +101,7 @@ def _is_decided(scene, block):
 
 
 def _must_read_first(scene, block):
-    """Return whether the first copy is damaged, and docs/guide/SYNCS.md says that it is read."""
+    """Return whether the first copy is damaged, and LIMITS.md says that it is read."""
     is_pinned = scene.is_kernel and scene.level == 10
     return is_pinned and scene.copies(block)[FIRST].blocks()[block] == GARBLED
 
