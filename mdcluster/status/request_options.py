@@ -88,7 +88,9 @@ def _field_words(field: str, value: Any) -> Iterator[str]:
 
 
 def _failover_words(field: str, value: Any) -> Iterator[str]:
-    if field in ("units", "with_arrays", "guests"):
+    if field == "guests":
+        yield from (f"--guest={one.replace(',', ',,')}" for one in value or ("",))
+    elif field in ("units", "with_arrays"):
         yield from (f"--{field[:-1].replace('_', '-')}={one}" for one in value or ("",))
     elif field == "drop_mounts":
         yield from (f"--drop-mount={one}" for one in value)

@@ -240,7 +240,6 @@ def test_a_guest_cannot_be_named_by_its_id_or_uuid(cluster):
     """virsh would take either for another guest, even if a guest has that very name."""
     a, uuid = cluster.libvirt["a"], guest_uuid("db")
     command = "--failover", "r", "--force"
-    assert "invalid guest '7'" in refusal(cluster, "c", *command, "--guest=7")
     assert "the form of a UUID" in refusal(cluster, "c", *command, f"--guest={uuid}")
     for name in (uuid, uuid.upper(), uuid.replace("-", "").replace(uuid[:2], f"{uuid[:2]}----", 1)):
         a.define(guest_xml(name, DISKS["web"]))

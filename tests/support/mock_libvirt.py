@@ -86,8 +86,8 @@ class MockLibvirt:
         """libvirtd can be `stopped` or `hung`. A guest can be `GUEST.unstartable`, `GUEST.deaf` to
         its power button, or have a `GUEST.io-error`. With `GUEST.writes-at-shutdown`, it changes
         its UEFI variables and TPM state as it shuts down. Its migration can be `GUEST.held-STEP`,
-        or `GUEST.loses-reply`. The host can have `no-ssh`. With `mdcadm`, its hook reaches the
-        daemon, as it must for guests without a failover."""
+        or `GUEST.loses-reply`, and it can have a `GUEST.backup` job. The host can have `no-ssh`.
+        With `mdcadm`, its hook reaches the daemon, as it must for guests without a failover."""
         if is_on:
             self.write(f"mock/{name}")
         else:
@@ -103,6 +103,9 @@ class MockLibvirt:
         """Return how often the guest was started on this host. An arrival does not count."""
         file = self.root / f"mock/{guest}.boots"
         return int(file.read_text()) if file.exists() else 0
+
+    def set_cpu(self, model_number, *features):
+        self.write("mock/cpu", " ".join((str(model_number), *features)))
 
     def set_memory(self, mib):
         self.write("proc/meminfo", f"MemTotal:       {mib * 1024} kB\n")

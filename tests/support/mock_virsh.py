@@ -32,6 +32,7 @@ RUNNING_REASONS = {1: "booted", 2: "migrated", 5: "unpaused", 6: "migration canc
 PAUSED_REASONS = {BY_USER: "user", FOR_MIGRATION: "migration", IO_ERROR: "ioerror"}
 DEFINITIONS, STATUS, LIBRARY = "etc/libvirt/qemu", "run/libvirt/qemu", "var/lib/libvirt/qemu"
 INVALID = "Requested operation is not valid"
+HOST_MODEL = "Skylake-Server-IBRS"
 BLOCK = 4096
 WRITE_PERIOD_S = 0.05
 ROOT = ""
@@ -406,6 +407,13 @@ def domstats(options):
         print(f"Domain: '{name}'\n  state.state={state}\n  state.reason={reason}")
 
 
+def list_guests(options):
+    """Only with --all, --uuid and --name."""
+    for name in all_names():
+        if "transient" not in options or not is_persistent(name):
+            print(uuid_of(name), name)
+
+
 def define(options):
     with open(options["file"]) as file:
         save_definition(*admit(file.read()))
@@ -701,6 +709,8 @@ def on_host(uri, work):
 def migrate(options):
     """As with libvirtd, the job outlasts its virsh."""
     running_pid(name := options["domain"])
+    if exists(f"mock/{name}.backup"):
+        raise Refusal("Timed out during operation: cannot acquire state change lock")
     live = inactive(live_definition(name))
     xml = definition(name) if is_persistent(name) else live
     if "xml" in options:
@@ -792,11 +802,16 @@ def domjobinfo(options):
     if exists(f"mock/{name}.job"):
         print("Job type:         Unbounded   \nOperation:        Outgoing migration")
         print("Data remaining:   512.000 MiB\nData total:       1.000 GiB")
+    elif exists(f"mock/{name}.backup"):
+        print("Job type:         Unbounded   \nOperation:        Backup      ")
     else:
         print("Job type:         None        ")
 
 
 def domjobabort(options):
+    if exists(backup := f"mock/{options['domain']}.backup"):
+        remove(backup)
+        return
     if not exists(f"mock/{options['domain']}.job"):
         raise Refusal("Requested operation is not valid: no job is active on the domain")
     write(f"mock/{options['domain']}.abort", "")
@@ -806,21 +821,38 @@ def net_list(_):
     print(read("mock/networks"))
 
 
+def host_cpu():
+    """Return the number of the CPU's model, and its features."""
+    number, *features = (read("mock/cpu") or "85").split()
+    return number, features
+
+
+def capabilities(_):
+    signature = f"<signature family='6' model='{host_cpu()[0]}' stepping='4'/>"
+    print(f"<capabilities><host><cpu><vendor>Intel</vendor>{signature}</cpu></host></capabilities>")
+
+
 def domcapabilities(options):
     if options["machine"] not in read("mock/machines").split():
         raise Refusal(f"the machine '{options['machine']}' is not supported by emulator")
     firmware = "<value>efi</value>" if exists("usr/share/OVMF") else ""
     print(f"<domainCapabilities><os><enum name='firmware'>{firmware}</enum></os>")
+    features = "".join(f"<feature policy='require' name='{x}'/>" for x in host_cpu()[1])
+    model = f"<model fallback='forbid'>{HOST_MODEL}</model><vendor>Intel</vendor>{features}"
+    print(f"<cpu><mode name='host-model' supported='yes'>{model}</mode></cpu>")
     print("</domainCapabilities>")
 
 
 def compare_cpu(options):
-    if ElementTree.parse(options["file"]).findtext("model") not in read("mock/cpus").split():
+    cpu = ElementTree.parse(options["file"])
+    missing = {x.get("name") for x in cpu.iterfind("feature[@policy='require']")} - {*host_cpu()[1]}
+    if missing or cpu.findtext("model") not in (HOST_MODEL, *read("mock/cpus").split()):
         raise Refusal("the CPU is incompatible with host CPU")
 
 
 VERBS = {
     "domstats": domstats,
+    "list": list_guests,
     "define": define,
     "undefine": undefine,
     "domrename": domrename,
@@ -840,6 +872,7 @@ VERBS = {
     "domjobinfo": domjobinfo,
     "domjobabort": domjobabort,
     "net-list": net_list,
+    "capabilities": capabilities,
     "domcapabilities": domcapabilities,
     "hypervisor-cpu-compare": compare_cpu,
 }

@@ -1,5 +1,6 @@
 """The command line of `--failover` and `--failover-move`. The daemon validates the values."""
 
+import re
 from typing import Final
 
 from mdcluster.tools.cli.command import Command
@@ -38,12 +39,21 @@ def settings(command: Command) -> dict[str, object]:
         "address": given["address"].replace(SEPARATOR, ",") if "address" in given else None,
         "interface": given.get("interface"),
         "units": _split(given.get("unit"), ","),
-        "guests": _split(given.get("guest"), ","),
+        "guests": _guests(given.get("guest")),
         "prefer": _split(given.get("prefer"), ","),
         "candidates": _split(given.get("candidates"), ","),
         "with_arrays": _split(given.get("with-array"), SEPARATOR),
         "reboot": command.has("reboot") if given.keys() & {"reboot", "no-reboot"} else None,
     }
+
+
+def _guests(text: str | None) -> tuple[str, ...] | None:
+    """Split the values of `--guest` at their commas. As in QEMU's options, a comma that belongs to
+    a name is doubled. Spaces belong to a name too, except those after a separating comma."""
+    if text is None:
+        return None
+    separated = re.sub(",,|, *", lambda comma: "," if comma[0] == ",," else SEPARATOR, text)
+    return tuple(filter(None, separated.split(SEPARATOR)))
 
 
 def _split(text: str | None, separator: str) -> tuple[str, ...] | None:

@@ -13,7 +13,15 @@ _INTENDED: Final = (b"shutdown", b"destroyed", b"saved")
 def was_intended(log: Path) -> bool:
     """Return whether libvirt's log of a guest ends with a stop on purpose: a shutdown, a destroy or
     a save. This blocks, and may raise OSError."""
+    return _last_reason(log) in _INTENDED
+
+
+def was_migration(log: Path) -> bool:
+    return _last_reason(log) == b"migrated"
+
+
+def _last_reason(log: Path) -> bytes:
     with log.open("rb") as file:
         file.seek(max(os.fstat(file.fileno()).st_size - _TAIL_BYTES, 0))
         reasons = _EVENT.findall(file.read(_TAIL_BYTES))
-    return bool(reasons) and reasons[-1] in _INTENDED
+    return reasons[-1] if reasons else b""

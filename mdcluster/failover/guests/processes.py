@@ -5,12 +5,14 @@ Both are remembered, because libvirt removes the PID file even of a QEMU that ca
 """
 
 import os
+import re
 import signal
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from mdcluster.failover.guests import last_stop
 from mdcluster.failover.guests.departure import Departure
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.host.cgroups import Cgroups
@@ -54,7 +56,8 @@ def find_qemu(files: LibvirtFiles, guest: str) -> Qemu | None:
         words = (process / "cmdline").read_bytes().split(b"\0")
     except OSError:
         return None
-    if not any(word == name or word.startswith(name + b",") for word in words):
+    # A single comma ends the name, and a double one is part of it.
+    if not any(re.match(re.escape(name) + rb"($|,(?!,))", word) for word in words):
         return None
     groups = read_attribute(process, "cgroup").replace("\n", "/").split("/")
     scopes = (one for one in groups if one.startswith("machine-qemu") and one.endswith(".scope"))
@@ -77,6 +80,12 @@ class QemuWatch:
 
     def departure(self, guest: str) -> Departure:
         return Departure(self._files.log_file(guest), lambda: self.is_running(guest))
+
+    def has_migrated(self, guest: str) -> bool:
+        """Return whether the guest's log ends with its migration to another host."""
+        with suppress(OSError):
+            return last_stop.was_migration(self._files.log_file(guest))
+        return False
 
     def _qemu(self, guest: str) -> Qemu | None:
         known = self._known.get(guest)

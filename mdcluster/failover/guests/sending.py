@@ -9,7 +9,6 @@ is killed.
 import asyncio
 import logging
 import re
-import shlex
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -30,10 +29,11 @@ each new percentage."""
 RESUME_MS: Final = 30_000
 """How long the sender keeps trying to resume an arrived guest, which is paused meanwhile."""
 # Without --auto-converge, a guest that keeps changing its memory would never leave.
-_OPTIONS: Final = ("--live", "--persistent", "--suspend", "--p2p", "--tunnelled", "--auto-converge")
+_OPTIONS: Final = ("--live", "--suspend", "--p2p", "--tunnelled", "--auto-converge")
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 _DATA: Final = re.compile(rf"^Data (remaining|total): +([\d.]+) ({'|'.join(_UNITS)})", re.MULTILINE)
 _NO_JOB: Final = re.compile(r"^Job type: +None", re.MULTILINE)
+_OPERATION: Final = re.compile(r"^Operation: +(.*\S)", re.MULTILINE)
 _ERROR: Final = re.compile(r"error: (.*)")
 _STATE: Final = re.compile(r"state\.state=(\d+)\s+state\.reason=(\d+)")
 
@@ -43,6 +43,14 @@ class Place(Enum):
 
     HERE = auto()  # It has not left, although it may have ended by itself.
     THERE = auto()
+
+
+class GuestJob(Enum):
+    """libvirt's long operation on a guest, by its name in `virsh domjobinfo`."""
+
+    MIGRATION = "Outgoing migration"
+    BACKUP = "Backup"
+    OTHER = "Unknown"  # such as a save, a dump or a snapshot
 
 
 class MigrationResult(NamedTuple):
@@ -84,6 +92,14 @@ def percent_sent(job_info: str) -> int:
     return 10 * min(int(10 * (1 - sizes["remaining"] / sizes["total"])), 9)
 
 
+def job_of(job_info: str) -> GuestJob | None:
+    """Return the job in the output of `virsh domjobinfo`, or None if the guest has none."""
+    if _NO_JOB.search(job_info):
+        return None
+    names = _OPERATION.findall(job_info)
+    return next((one for one in GuestJob if one.value in names), GuestJob.OTHER)
+
+
 class GuestMigration:
     """Migrates one guest from this host to another node, and resumes the guest there."""
 
@@ -103,6 +119,7 @@ class GuestMigration:
         self._now_ms, self._commands, self._may_resume = now_ms, commands, may_resume
         self._virsh, self._processes = libvirt
         self._guest, self._peer = route
+        self._uuid = ""  # It is looked up before the migration, to keep the guest's pause short.
 
     async def run(
         self, is_wanted: Callable[[], bool], on_progress: Callable[[int], None], *options: str
@@ -113,6 +130,12 @@ class GuestMigration:
         sent every few seconds. Raise `VirshError` if libvirt does not tell where the guest is; the
         caller must then repeat `recover` until that returns a result. `options` are for virsh.
         """
+        try:
+            self._uuid = await self._virsh.uuid_of(self._guest)
+            is_transient = self._guest in await self._virsh.uuids("--transient")
+        except VirshError as refusal:
+            return MigrationResult(Place.HERE, f"{self._guest} did not migrate: {refusal}")
+        options = options if is_transient else ("--persistent", *options)
         # The connection for the resume is opened first, since the guest would have to wait for it.
         async with self._remote_shell() as shell:
             departure = asyncio.create_task(self._processes.departure(self._guest).wait())
@@ -146,55 +169,64 @@ class GuestMigration:
         """Settle a migration whose `virsh migrate` has failed or was killed, and return which host
         has the guest.
 
-        If libvirtd is still migrating the guest, abort that. If the migration has left the guest
-        paused, resume it on the host that has it. Raise `VirshError` if libvirt cannot tell yet
-        which host that is.
+        If libvirtd is still migrating the guest, abort that, but no other job. If the migration has
+        left the guest paused, resume it on the host that has it. Raise `VirshError` if libvirt
+        cannot tell yet which host that is.
         """
-        while self._processes.is_running(self._guest) and await self.has_job():
-            await self._abort()
+        while self._processes.is_running(self._guest) and await self._abort():  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         # QEMU ends before libvirt records why, so the two must agree.
         state = (await self._virsh.states()).get(self._guest)
-        if state and state.is_active != self._processes.is_running(self._guest):
+        # libvirt forgets a transient guest as soon as it has left.
+        has_left = state.has_migrated if state else self._processes.has_migrated(self._guest)
+        is_active = bool(state and state.is_active)
+        if (state or has_left) and is_active != self._processes.is_running(self._guest):
             raise VirshError(f"libvirt has not finished with the migration of {self._guest}")
         if state and state.is_paused_to_migrate:
             # A libvirtd that restarts before the last reply leaves the choice to its client.
             # Only this host resumes the peer's copy, so that one has not run.
-            await self._virsh.call("resume", "--domain", self._guest)
-        if not (state and state.has_migrated):
+            await self._virsh.call_on("resume", self._guest)
+        if not has_left:
             return MigrationResult(Place.HERE)
         async with self._remote_shell() as shell:
             return await self._resume(shell)
 
     async def _migrate(self, options: Sequence[str]) -> VirshError | None:
-        words = "--domain", self._guest, "--desturi", uri_of(self._peer), *_OPTIONS, *options
+        words = "--domain", self._uuid, "--desturi", uri_of(self._peer), *_OPTIONS, *options
         try:
             await self._virsh.call("migrate", *words, deadline_s=None)
         except VirshError as error:
             return error
         return None
 
-    async def has_job(self) -> bool:
-        """Return whether libvirt is migrating, saving or backing up the guest."""
+    async def job(self) -> GuestJob | None:
         try:
-            return not _NO_JOB.search(await self._job_info())
+            return job_of(await self._job_info())
         except VirshError:
             if self._processes.is_running(self._guest):
                 raise
-            return False
+            return None
 
     async def _job_info(self) -> str:
-        return await self._virsh.call("domjobinfo", "--domain", self._guest)
+        return await self._virsh.call_on("domjobinfo", self._guest)
 
-    async def _abort(self) -> None:
-        with suppress(VirshError):  # The job has ended, or has not begun yet.
-            await self._virsh.call("domjobabort", "--domain", self._guest)
+    async def _abort(self) -> bool:
+        """Abort the guest's job if it is a migration, and return whether it was one.
+
+        `virsh domjobabort` ends any job, also the backup for which libvirt has refused to migrate.
+        """
+        if await self.job() is not GuestJob.MIGRATION:
+            return False
+        with suppress(VirshError):  # The job has just ended.
+            await self._virsh.call_on("domjobabort", self._guest)
+        return True
 
     async def _abort_unless(self, is_wanted: Callable[[], bool]) -> None:
         while is_wanted():  # noqa: ASYNC110 - the order is in a file
             await asyncio.sleep(POLL_S)
         while True:
-            await self._abort()
+            with suppress(VirshError):
+                await self._abort()
             await asyncio.sleep(ABORT_PERIOD_S)
 
     async def _report(self, on_progress: Callable[[int], None]) -> None:
@@ -219,12 +251,16 @@ class GuestMigration:
         return MigrationResult(Place.THERE, lost if cause else "")
 
     async def _try_resume(self, shell: Dialogue) -> _Attempt:
-        if not self._may_resume():
+        try:
+            there = Virsh(self._commands.run, self._virsh.program, uri_of(self._peer))
+            uuid = self._uuid or await there.uuid_of(self._guest)
+        except VirshError as error:
+            return _Attempt(str(error), may_pass=True)
+        if not self._may_resume():  # The look-up may have taken long.
             return _Attempt("the migration is over")
-        name = shlex.quote(self._guest)
         try:
             async with asyncio.timeout(QUERY_S):
-                done = await shell.finish(f"resume --domain {name}\ndomstats --state {name}\n")
+                done = await shell.finish(f"resume --domain {uuid}\ndomstats --state {uuid}\n")
         except TimeoutError:
             return _Attempt(f"{self._peer} does not answer", may_pass=True)
         # virsh's exit code says nothing about the commands that it has read.

@@ -12,7 +12,6 @@ ended. Without a failover, no agent on the target helps, so this module adds thr
 
 import asyncio
 import fcntl
-import shlex
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -24,7 +23,7 @@ from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.obstacles import of_states
 from mdcluster.failover.guests.processes import QemuWatch
 from mdcluster.failover.guests.sending import GuestMigration, MigrationResult, Place, uri_of
-from mdcluster.failover.guests.virsh import Virsh, VirshError, as_file
+from mdcluster.failover.guests.virsh import Virsh, VirshError, as_file, command
 from mdcluster.failover.host.commands import Commands
 
 SETTLE_S: Final = 60.0
@@ -52,6 +51,7 @@ class UnmanagedMigration:
         self, commands: Commands, files: LibvirtFiles, virsh_program: str, guest: str, node: str
     ) -> None:
         self._files, self._guest, self._node = files, guest, node
+        self._uuid = ""  # `check` finds it.
         self._here = Virsh(commands.run, virsh_program)
         self._there = Virsh(commands.run, virsh_program, uri_of(node))
         libvirt = self._here, QemuWatch(files)
@@ -64,7 +64,8 @@ class UnmanagedMigration:
         state = (await self._here.states()).get(guest)
         if not (state and state.is_active):
             raise GuestError(f"{guest} does not run on this host; run the command where it does")
-        if await self._sender.has_job():
+        self._uuid = await self._here.uuid_of(guest)
+        if await self._sender.job():
             raise GuestError(f"libvirt is busy with {guest}; see {self._virsh('domjobinfo')}")
         if problem := of_states({guest: state}):
             raise GuestError(f"{problem}, and a migration would resume it")
@@ -95,7 +96,7 @@ class UnmanagedMigration:
         """Lock the PID file of the guest's QEMU. libvirt's own lock on it is of another kind."""
         try:
             file = self._files.pid_file(self._guest).open()
-        except FileNotFoundError:
+        except OSError:
             cure = "run the command where it does"
             raise GuestError(f"{self._guest} does not run on this host; {cure}") from None
         with file:
@@ -108,12 +109,14 @@ class UnmanagedMigration:
     async def _send(
         self, is_wanted: Callable[[], bool], on_progress: Callable[[int], None]
     ) -> MigrationResult:
-        dump = "dumpxml", "--domain", self._guest, "--security-info"
+        dump = "dumpxml", "--domain", self._uuid, "--security-info"
         live = with_ticket(await self._here.call(*dump, "--migratable"), self._node)
         # Unless it is given the definition, newer libvirt stores `--xml` as that on the target.
         definition = await self._here.call(*dump, "--inactive")
         async with as_file(live) as live_path, as_file(definition) as definition_path:
-            options = f"--xml={live_path}", f"--persistent-xml={definition_path}"
+            options = [f"--xml={live_path}"]
+            if self._guest not in await self._here.uuids("--transient"):
+                options.append(f"--persistent-xml={definition_path}")
             with suppress(VirshError):
                 return await self._sender.run(is_wanted, on_progress, *options)
         return await self._settle()
@@ -152,8 +155,8 @@ class UnmanagedMigration:
     def _removal(self) -> str:
         return f"never resume the copy on {self._node}, but run {self._virsh('destroy')} there"
 
-    def _virsh(self, *words: str) -> str:
-        return shlex.join(("virsh", *words, self._guest))
+    def _virsh(self, verb: str, *words: str) -> str:
+        return command(verb, self._guest, self._uuid, *words)
 
 
 def _now_ms() -> int:

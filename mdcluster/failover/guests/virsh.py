@@ -1,8 +1,13 @@
-"""The calls to libvirt. Each has a deadline, since libvirtd may hang on a guest or on its disk."""
+"""The calls to libvirt. Each has a deadline, since libvirtd may hang on a guest or on its disk.
+
+Callers name a guest, and virsh is given its UUID. virsh would take a name such as 101 for the ID of
+another guest. It runs in the C locale, where it translates nothing and prints names as they are.
+"""
 
 import asyncio
 import os
 import re
+import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from enum import Enum, auto
@@ -41,6 +46,10 @@ _INTENDED_STOPS: Final = {1: "shutdown", 2: "destroyed", 4: "migrated", 5: "save
 _STATISTICS: Final = re.compile(
     r"^Domain: '(.*)'\n +state\.state=(\d+)\n +state\.reason=(\d+)", re.M
 )
+_LISTED: Final = re.compile(r"^([-0-9a-f]{36}) (.+)$", re.M)
+_PADDED_NAME_BYTES: Final = 30
+_ERROR_PREFIX: Final = re.compile(r"^error: ", re.M)
+_MISREAD_NAME: Final = re.compile(r"\s*\+?\d+|-.*|[-\s0-9a-fA-F]{36}")
 
 
 def condition_of(state: int, reason: int) -> GuestCondition:
@@ -87,6 +96,14 @@ class State(NamedTuple):
         return self == (_SHUT_OFF, _MIGRATED)
 
 
+def command(verb: str, guest: str, uuid: str, *words: str) -> str:
+    """Return the virsh command for one guest that a message recommends, quoted for a shell.
+
+    It has the guest's UUID if virsh could take the name for an ID, a UUID or an option.
+    """
+    return shlex.join(("virsh", verb, uuid if _MISREAD_NAME.fullmatch(guest) else guest, *words))
+
+
 class Virsh:
     def __init__(
         self, run: Callable[..., Awaitable[CommandOutcome]], program: str = "", uri: str = URI
@@ -109,9 +126,27 @@ class Virsh:
             cause = f"cannot run {self.program}: {error.strerror}"
             raise VirshError(f"{cause}; install libvirt-clients") from None
         if done.code:
-            cause = CommandOutcome(done.code, done.output.replace("error: ", "")).summary
+            cause = CommandOutcome(done.code, _ERROR_PREFIX.sub("", done.output)).summary
             raise VirshError(f"virsh {verb} has failed: {cause}")
         return done.output
+
+    async def call_on(self, verb: str, guest: str, *words: str, deadline_s: float = QUERY_S) -> str:
+        """Run a virsh command for the guest of this name, as `call` does."""
+        uuid = await self.uuid_of(guest, min(deadline_s, QUERY_S))
+        return await self.call(verb, "--domain", uuid, *words, deadline_s=deadline_s)
+
+    async def uuid_of(self, guest: str, deadline_s: float = QUERY_S) -> str:
+        """Ask libvirt each time, since a rename or a new definition gives a name another UUID."""
+        if (uuid := (await self.uuids(deadline_s=deadline_s)).get(guest)) is None:
+            raise VirshError(f"libvirt has no guest {guest}")
+        return uuid
+
+    async def uuids(self, *filters: str, deadline_s: float = QUERY_S) -> dict[str, str]:
+        """Return each guest's UUID by its name. `filters` are options of `virsh list`."""
+        output = await self.call(
+            "list", "--all", "--uuid", "--name", *filters, deadline_s=deadline_s
+        )
+        return {_unpadded(name): uuid for uuid, name in _LISTED.findall(output)}
 
     async def conditions(self, deadline_s: float = QUERY_S) -> dict[str, GuestCondition]:
         return {name: condition_of(*one) for name, one in (await self.states(deadline_s)).items()}
@@ -134,13 +169,13 @@ class Virsh:
 
         The guest may have changed its disks on another host since the image was saved.
         """
-        await self.call("start", "--domain", guest, "--force-boot", deadline_s=START_S)
+        await self.call_on("start", guest, "--force-boot", deadline_s=START_S)
 
     async def shut_down(self, guest: str) -> None:
-        await self.call("shutdown", "--domain", guest)
+        await self.call_on("shutdown", guest)
 
     async def destroy(self, guest: str, deadline_s: float = QUERY_S) -> None:
-        await self.call("destroy", "--domain", guest, deadline_s=deadline_s)
+        await self.call_on("destroy", guest, deadline_s=deadline_s)
 
     async def active_networks(self) -> set[str]:
         return {line.strip() for line in (await self.call("net-list", "--name")).splitlines()}
@@ -161,6 +196,11 @@ class Virsh:
         async with as_file(cpu) as path:
             options = _options(machine, "--emulator")
             await self.call("hypervisor-cpu-compare", "--file", path, "--error", *options)
+
+
+def _unpadded(name: str) -> str:
+    """Remove the spaces with which the virsh of libvirt 6 fills up a short name in its list."""
+    return name.rstrip(" ") if len(name.encode()) == _PADDED_NAME_BYTES else name
 
 
 def _options(machine: Machine, emulator_option: str) -> list[str]:

@@ -155,7 +155,7 @@ class Commands:
     async def _capture(
         self, argv: tuple[str, ...], kind: _Kind, stdin: int = subprocess.DEVNULL
     ) -> CommandOutcome:
-        with open(os.memfd_create("output"), errors="replace") as output:
+        with open(os.memfd_create("output"), encoding="utf-8", errors="replace") as output:
             code = await self._wait(_spawn(argv, {}, output, stdin), kind)
             output.seek(0)
             return CommandOutcome(code, output.read())

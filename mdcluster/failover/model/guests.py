@@ -2,13 +2,17 @@
 
 import re
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from mdcluster.core.model.failover import Services
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
+
+NAME_BYTES_MAX: Final = 244
+"""The longest name of a guest. With a permit's suffix, it has the 255 bytes of a file name."""
+_UNSTORABLE: Final = re.compile("[/\x00-\x08\x0a-\x1f\ud800-\udfff]")
 
 
 class Draft(NamedTuple):
@@ -27,17 +31,15 @@ class PreparedGuests(NamedTuple):
 
 
 def is_guest_name(text: str) -> bool:
-    """Return whether the text is safe as a guest's name, which is also used as a file name.
-
-    A number is refused, because virsh would take it for the ID of another guest.
-    """
-    is_plain = re.fullmatch(r"\w[\w.+:@ -]{0,99}(?<! )", text, re.ASCII)
-    return is_plain is not None and not text.isdecimal()
+    """Return whether libvirt can store a guest under this name. It is then safe as a file name."""
+    if text in ("", ".", "..") or _UNSTORABLE.search(text):
+        return False
+    return len(text.encode()) <= NAME_BYTES_MAX
 
 
 def guest_names(words: Iterable[str]) -> tuple[str, ...]:
     names = tuple(dict.fromkeys(words))
     if invalid := [name for name in names if not is_guest_name(name)]:
-        hint = "give a name from virsh list --all, not its number; it may have . _ + - : @"
+        hint = f"give a name from virsh list --all, of at most {NAME_BYTES_MAX} bytes"
         raise RequestError(Refusal(Code.INVALID, f"invalid guest '{excerpt(invalid[0])}'", hint))
     return names

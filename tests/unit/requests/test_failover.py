@@ -430,6 +430,12 @@ def test_advice_names_only_the_candidates():
     assert str(refusal) == "data may run only on n0, n1"
 
 
+def test_a_guests_name_keeps_its_spaces_and_its_doubled_commas():
+    names = "101", "-büro, 2nd floor,", " win10 (old) ", "db"
+    args = typed("'--guest=101,-büro,, 2nd floor,,' '--guest= win10 (old) , db'")
+    assert new_config(args, view(level=9), StorageStack()).services.guests == names
+
+
 def test_guests_take_the_open_volume_group_and_outlast_other_changes():
     found, seen = StorageStack(STACK.layers[1:]), view(level=9)
     args = typed("--guest=web --guest=db,web")

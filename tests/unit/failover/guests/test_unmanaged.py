@@ -6,6 +6,8 @@ from xml.etree import ElementTree
 import pytest
 
 from mdcluster.failover.guests.domain import GuestError
+from mdcluster.failover.guests.processes import QemuWatch
+from mdcluster.failover.guests.sending import GuestJob, GuestMigration, Place, uri_of
 from mdcluster.failover.guests.unmanaged import UnmanagedMigration, with_ticket
 from tests.support.failover_rig import until
 
@@ -55,3 +57,36 @@ async def test_a_copy_that_cannot_be_removed_is_never_resumed(hosts):
     with pytest.raises(GuestError, match="web is also active on b; never resume"):
         await migrate(a)
     assert b.is_paused("web") and not a.is_paused("web")
+
+
+async def test_a_failed_migration_leaves_a_backup_running(host):
+    host.switch("web.backup")
+    libvirt = host.wrapper, QemuWatch(host.files)
+    sender = GuestMigration(lambda: 0, host.commands, libvirt, ("web", "b"), lambda: True)
+    assert "state change lock" in (await sender.run(lambda: True, print)).error
+    assert await sender.run(lambda: False, print) == (Place.HERE, "")
+    assert await sender.job() is GuestJob.BACKUP
+
+
+async def test_a_transient_guest_stays_transient(hosts):
+    a, b = hosts
+    a.virsh("undefine", "web", "--keep-nvram")
+    await migrate(a)
+    assert (a.running(), b.running(), b.definition("web")) == ([], ["web"], "")
+    assert not b.is_paused("web")
+
+
+@pytest.mark.parametrize(
+    ("words", "place"),
+    [(("migrate", "--suspend", "web", uri_of("b")), Place.THERE), (("destroy", "web"), Place.HERE)],
+)
+async def test_a_restarted_sender_finds_a_transient_guest_that_libvirt_has_forgotten(
+    hosts, words, place
+):
+    a, b = hosts
+    a.virsh("undefine", "web", "--keep-nvram")
+    a.virsh(*words)
+    libvirt = a.wrapper, QemuWatch(a.files)
+    sender = GuestMigration(lambda: 0, a.commands, libvirt, ("web", "b"), lambda: True)
+    assert await sender.recover() == (place, "")
+    assert any(x.is_running for x in (await b.wrapper.states()).values()) == (place is Place.THERE)
