@@ -201,8 +201,9 @@ def writes(logs, guest):
 
 
 def disk_log(logs, identity):
-    """Return the records of the guest with that UUID. Each has `node`, `pid` and `disks`, and
-    either the counter that it `wrote`, or those that it `found` on its disks at a boot."""
+    """Return the records of the guest with that UUID. Each has `node`, `pid` and `disks`. It
+    also has the counter that the guest `wrote`, or those that it `found` on its disks at a boot, or
+    how its process `began`, with its `xml` and the `state` of its UEFI variables and TPM."""
     file = logs / identity
     return [json.loads(line) for line in file.read_text().split("\n")[:-1]] if file.exists() else []
 

@@ -259,7 +259,8 @@ def find_disk(domain, target_or_path):
 
 
 def writable_disks(xml):
-    disks = parse(xml).iterfind("devices/disk[target]")
+    """libvirt sorts the disks by their targets."""
+    disks = sorted(parse(xml).iterfind("devices/disk[target]"), key=target_of)
     return {target_of(x): path_of(x) for x in disks if path_of(x) and x.find("readonly") is None}
 
 
@@ -762,6 +763,8 @@ def run_migration(name, live, xml, options):
     hold_at(name, "copying")
 
     def arrive():
+        if exists("mock/stopped"):
+            raise Refusal("operation failed: Lost connection to destination host")
         if pid_of(ROOT, name) or exists(f"mock/{name}.unstartable"):
             raise Refusal("internal error: QEMU has exited on the target")
         _, admitted = admit(call_hook(name, "migrate", live))
@@ -1003,6 +1006,7 @@ class Guest:
         self.request, self.sources, self.disks = "{}", {}, {}
         # A guest that has arrived continues from its memory, however old that is.
         self.counter = int(memory) if (memory := read(f"mock/{name}.memory")) else None
+        self.has_arrived = exists(f"mock/{name}.memory")
         remove(f"mock/{name}.memory")
         self.writes, self.disk_log = (
             os.open(f"{self.host['logs']}/{file}", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -1080,6 +1084,8 @@ def run_guest(name):
     except OSError as error:
         os.write(1, str(error).encode())
         return
+    state = [read(path) for path in state_files(guest.xml)]
+    guest.record(began="arrives" if guest.has_arrived else "boots", xml=guest.xml, state=state)
     try:  # noqa: SIM105
         os.write(1, b"ready")
     except BrokenPipeError:
