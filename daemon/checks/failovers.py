@@ -1,11 +1,10 @@
 """The dangers among the stored failovers."""
 
 import os
-import re
-from collections.abc import Collection, Iterable, Iterator
+import shlex
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
@@ -14,9 +13,8 @@ from mdcluster.core.rules.failover import nesting
 from mdcluster.core.rules.failover.lifecycle import nesting_refusal
 from mdcluster.failover.guests.domain import GuestError, parse_domain
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.locations import array_of
 from mdcluster.failover.guests.safeguards import HOOK
-
-_ARRAY_NAMES: Final = (r"(.+)", r"(.*\d)p\d+", r"(.*\D)\d+")
 
 
 def nested_mounts(cluster: ClusterState | None, states: Iterable[ArrayState]) -> Iterator[Finding]:
@@ -53,14 +51,14 @@ def unlisted_guests(
         for array in one.config.services.arrays
     }
     for guest, source in sorted(set(_guest_disks(LibvirtFiles(root)))):
-        failover = failover_of.get(_array_of(source, names.values()) or "")
+        failover = failover_of.get(array_of(source, names.values()) or "")
         if failover and guest not in listed:
             yield from errors(
                 Topic.HOST,
                 f"libvirt's hook will no longer let the guest {guest} start, because the failover "
                 f"of {failover} has its disk {source} but does not name it; run mdcadm --failover "
                 f"{failover} with --guest for each of its guests, in place of a unit that starts "
-                f"them, or run virsh undefine {guest} if it is unused",
+                f"them, or run virsh undefine {shlex.quote(guest)} if it is unused",
             )
 
 
@@ -70,9 +68,3 @@ def _guest_disks(files: LibvirtFiles) -> Iterator[tuple[str, str]]:
         with suppress(GuestError, OSError):
             domains.append(parse_domain(files.definition(path.stem)))
     return ((one.name, disk.source) for one in domains if one for disk in one.disks)
-
-
-def _array_of(path: str, names: Collection[str]) -> str | None:
-    """Return the array that the hook finds in a path, which may be that of a partition."""
-    matches = (re.fullmatch(rf"/dev/md(?:[/_]|(?=\d)){pattern}", path) for pattern in _ARRAY_NAMES)
-    return next((one[1] for one in matches if one and one[1] in names), None)

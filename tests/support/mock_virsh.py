@@ -853,7 +853,19 @@ def compare_cpu(options):
         raise Refusal("the CPU is incompatible with host CPU")
 
 
+def version(_):
+    print(f"Running against daemon: {read('mock/version') or '9.0.0'}")
+
+
+def domxml_to_native(options):
+    for device in ElementTree.parse(options["xml"]).iterfind("devices/*[@model]"):
+        if (model := device.get("model")) in read("mock/unknown-models").split():
+            raise Refusal(f"unsupported configuration: unknown {device.tag} model '{model}'")
+
+
 VERBS = {
+    "version": version,
+    "domxml-to-native": domxml_to_native,
     "domstats": domstats,
     "list": list_guests,
     "define": define,
@@ -880,6 +892,7 @@ VERBS = {
     "hypervisor-cpu-compare": compare_cpu,
 }
 POSITIONAL = {
+    "domxml-to-native": ("format", "xml"),
     "define": ("file",),
     "create": ("file",),
     "domrename": ("domain", "new-name"),

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
+from shlex import quote
 from typing import Final
 from xml.etree import ElementTree
 
@@ -17,13 +18,16 @@ from mdcluster.failover.guests.domain import (
 )
 from mdcluster.failover.guests.libvirt_files import VARIABLES_DIRECTORY, LibvirtFiles
 from mdcluster.failover.guests.locations import Location, Locator
+from mdcluster.failover.guests.needs import Need, Resource, needs_of
+from mdcluster.failover.guests.resources import Resources
 from mdcluster.failover.guests.safeguards import has_obstructive_hook
+from mdcluster.failover.guests.validation import Validator
 from mdcluster.failover.guests.virsh import Virsh, VirshError
 from mdcluster.failover.model.records import Blocker, Hazard, Problem, Spec
 
 _THIS_HOST: Final = LibvirtFiles(Path("/"))
 _DIRECT_CACHE_MODES: Final = ("none", "directsync")
-_SET_CACHE: Final = "set cache='none' with virsh edit"
+_SET_CACHE: Final = "set cache='none' for that disk"
 
 
 def uses_arrays(
@@ -35,8 +39,7 @@ def uses_arrays(
     Here and below, `array_names` are the names of all the cluster's arrays.
     """
     locator = Locator(files.root, spec, array_names)
-    disks = (one for one in domain.disks if not one.is_readonly)
-    sources = (one for x in disks for one in (Source(x.kind, x.source), *x.backing))
+    sources = (one for disk in domain.disks if not disk.is_readonly for one in disk.images)
     paths = filter(None, (path_of(files, one) for one in sources))
     return any(locator.locate(path) is not Location.OUTSIDE for path in paths)
 
@@ -83,6 +86,14 @@ def file_problems(
     yield from _host_problems(files, domain, spec, Locator(files.root, spec, array_names))
 
 
+def logical_volumes(files: LibvirtFiles, domain: Domain, spec: Spec) -> list[tuple[str, str]]:
+    """Return the failover's logical volumes that the guest needs, each with its volume group first.
+    This blocks."""
+    locator = Locator(files.root, spec)
+    paths = (path_of(files, one) for disk in domain.disks for one in disk.images)
+    return [*dict.fromkeys(filter(None, map(locator.logical_volume, filter(None, paths))))]
+
+
 def path_of(files: LibvirtFiles, source: Source) -> str | None:
     """Return the path of an image on this host, or None if it has none."""
     if source.kind is not SourceKind.POOL:
@@ -105,7 +116,7 @@ def _stranded_data(files: LibvirtFiles, domain: Domain, locator: Locator) -> Ite
     """Yield a problem for all data that the guest writes, and that another host would not get."""
     name, names = domain.name, "/dev/md/ARRAY, or an open volume group or mount on them"
     for subject, disk in _writable_disks(domain):
-        path = path_of(files, Source(disk.kind, disk.source))
+        path = path_of(files, disk.images[0])
         location = locator.locate(path) if path else Location.OUTSIDE
         if disk.kind is SourceKind.NETWORK:
             cure = "move it to an array"
@@ -125,19 +136,30 @@ def _stranded_data(files: LibvirtFiles, domain: Domain, locator: Locator) -> Ite
         yield Blocker(
             f"the TPM state of {name} in {domain.tpm_source} is not copied; use libvirt's default"
         )
+    for path in (one.value for one in needs_of(domain) if one.resource is Resource.SHARE):
+        if locator.locate(path) is not Location.ON_ARRAYS and not locator.is_shared(path):
+            cure = "move it to a mount of the failover, or to a network file system"
+            yield Blocker(f"{name} writes to {path}, which stays behind on its host; {cure}")
 
 
 def _unsafe_disks(files: LibvirtFiles, domain: Domain, locator: Locator) -> Iterator[Problem]:
     """Yield what endangers a takeover with the disks on the arrays. To refuse a start for one of
     these would protect nothing."""
-    for subject, disk in _writable_disks(domain):
-        path = path_of(files, Source(disk.kind, disk.source))
-        if not path or locator.locate(path) is not Location.ON_ARRAYS:
-            continue
-        if disk.kind is SourceKind.POOL:
+
+    def path_on_arrays(source: Source) -> str | None:
+        path = path_of(files, source)
+        return path if path and locator.locate(path) is Location.ON_ARRAYS else None
+
+    written = ((disk, disk.images[0]) for _, disk in _writable_disks(domain))
+    for disk, source in (*written, *_read_images(domain)):
+        if source.kind is SourceKind.POOL and (path := path_on_arrays(source)):
+            subject = f"the disk {disk.target} of {domain.name}"
             cause = "is named through a storage pool, which a takeover does not start"
             yield Blocker(f"{subject} {cause}; name it as {path}")
-        elif disk.cache == "unsafe":  # The other modes pass the guest's flushes on to the arrays.
+    for subject, disk in _writable_disks(domain):
+        if not path_on_arrays(disk.images[0]):
+            continue
+        if disk.cache == "unsafe":  # The other modes pass the guest's flushes on to the arrays.
             cause = "has the cache mode unsafe, so a takeover would lose writes"
             yield Blocker(f"{subject} {cause}; {_SET_CACHE}")
         elif disk.cache not in _DIRECT_CACHE_MODES:
@@ -154,10 +176,10 @@ def _host_problems(
             yield Blocker(
                 f"{subject} holds the {spec.layers[0]}, which the host has opened too; {cure}"
             )
-    media = (x for x in domain.disks if x.is_readonly and x.kind is SourceKind.PATH)
-    for path in (*domain.boot_files, *(x.source for x in media if not x.is_optional)):
-        if not locator.exists(path):
-            yield Blocker(f"{name} needs {path}, which is missing; install or copy it")
+    yield from _image_problems(files, domain, locator)
+    resources = Resources(files, domain, spec, locator)
+    for need in (*(Need(Resource.FILE, one) for one in domain.boot_files), *needs_of(domain)):
+        yield from resources.problems(need)
     for bridge in domain.bridges:
         if not (files.root / "sys/class/net" / bridge).exists():
             yield Blocker(
@@ -172,11 +194,42 @@ def _host_problems(
         if parse_domain(files.definition(name)).uuid != domain.uuid:
             yield Blocker(f"another guest is also called {name}; rename it with virsh domrename")
     if old := files.other_name(domain):
-        yield Blocker(f"{name} is still defined here as {old}; run virsh domrename {old} {name}")
+        cure = f"run virsh domrename {quote(old)} {quote(name)}"
+        yield Blocker(f"{name} is still defined here as {old}; {cure}")
     is_on_md = any(one.source.startswith("/dev/md") for one in domain.disks)
     if is_on_md and has_obstructive_hook(files.root):
         yield Blocker(f"libvirt's hook is too old to let a failover start {name}; install it again")
     yield from _hazards(files, domain)
+
+
+def _read_images(domain: Domain) -> Iterator[tuple[GuestDisk, Source]]:
+    """Yield the images that the guest only reads, and without which it does not start."""
+    for disk in domain.disks:
+        if not (disk.is_readonly and disk.is_optional):
+            yield from ((disk, one) for one in disk.images[0 if disk.is_readonly else 1 :])
+
+
+def _image_problems(files: LibvirtFiles, domain: Domain, locator: Locator) -> Iterator[Problem]:
+    name = domain.name
+    for disk, source in _read_images(domain):
+        path, pool = path_of(files, source), source.name.partition("/")[0]
+        if path and locator.locate(path) is Location.ON_ARRAYS:
+            continue
+        is_active = (files.root / f"run/libvirt/storage/{pool}.xml").exists
+        if source.kind is SourceKind.POOL and not is_active():
+            cure = f"run virsh pool-start {quote(pool)}, and virsh pool-autostart {quote(pool)}"
+            cure = cure if path else "add it with virsh pool-define"
+            yield Blocker(f"{name} needs the storage pool {pool}, which is not active; {cure}")
+        elif not path:
+            if source.kind is not SourceKind.NETWORK:  # `needs.py` lists those.
+                yield Hazard(f"{name} reads {source.name}, which no check can verify; give a path")
+        elif not locator.exists(path):
+            cure = "install or copy it" if disk.is_readonly else "move it onto the arrays"
+            yield Blocker(f"{name} needs {path}, which is missing; {cure}")
+        elif not (disk.is_readonly or locator.is_shared(path)):
+            subject = f"the disk {disk.target} of {name} is based on {path}"
+            cause = "a host with a different copy would corrupt that disk"
+            yield Hazard(f"{subject}, and {cause}; move it onto the arrays")
 
 
 def _hazards(files: LibvirtFiles, domain: Domain) -> Iterator[Hazard]:
@@ -184,15 +237,18 @@ def _hazards(files: LibvirtFiles, domain: Domain) -> Iterator[Hazard]:
     if domain.has_host_devices:
         yield Hazard(f"{name} uses a device of its host, which cannot move; detach it")
     if files.has_autostart(name):
-        yield Hazard(f"{name} starts at boot; run virsh autostart --disable {name}")
+        yield Hazard(f"{name} starts at boot; run virsh autostart --disable {quote(name)}")
     if files.has_saved_state(name):
-        cure = f"start it and shut it down, or run virsh managedsave-remove {name}"
+        cure = f"start it and shut it down, or run virsh managedsave-remove {quote(name)}"
         yield Hazard(f"{name} has a saved state, which the failover would discard; {cure}")
 
 
-async def libvirt_problems(virsh: Virsh, domains: Sequence[Domain]) -> AsyncIterator[str]:
-    """Yield a problem for each network of the guests that is missing or inactive, and for a machine
-    type, firmware or CPU model that this host lacks.
+async def libvirt_problems(
+    virsh: Virsh, domains: Sequence[Domain], validator: Validator | None = None
+) -> AsyncIterator[str]:
+    """Yield a problem for each network of the guests that is missing or inactive, for a machine
+    type, firmware or CPU model that this host lacks, and for each other definition that libvirt
+    rejects. A caller that repeats this keeps a `validator`.
 
     Guests with the same machine type, firmware and CPU model are checked only once. If libvirt does
     not answer, that is the only problem.
@@ -205,11 +261,22 @@ async def libvirt_problems(virsh: Virsh, domains: Sequence[Domain]) -> AsyncIter
         return
     for domain in domains:
         for network in sorted({*domain.networks} - networks):
-            cure = f"run virsh net-start {network}, and virsh net-autostart {network}"
+            cure = f"run virsh net-start {quote(network)}, and virsh net-autostart {quote(network)}"
             yield f"{domain.name} needs the network {network}, which is not active; {cure}"
-    for domain in {(x.machine, x.needs_uefi, x.cpu): x for x in reversed(domains)}.values():
-        if problem := await _machine_problem(virsh, domain):
+    kinds, fitting = dict[object, list[Domain]](), list[Domain]()
+    for domain in domains:
+        kinds.setdefault((domain.machine, domain.needs_uefi, domain.cpu), []).append(domain)
+    for alike in kinds.values():
+        if problem := await _machine_problem(virsh, alike[0]):
             yield problem
+        else:
+            fitting += alike
+    try:
+        for domain, words in await (validator or Validator()).rejections(virsh, fitting):
+            cure = "upgrade libvirt and QEMU on this host, or change the guest"
+            yield f"libvirt rejects the definition of {domain.name}: {words}; {cure}"
+    except VirshError as error:
+        yield f"libvirt does not answer: {error}"
 
 
 async def _machine_problem(virsh: Virsh, domain: Domain) -> str | None:

@@ -1,7 +1,8 @@
 """The facts in a guest's XML that matter for a takeover. The XML may come from another host."""
 
 import uuid
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final, NamedTuple
@@ -11,6 +12,7 @@ from xml.etree.ElementTree import Element
 from mdcluster.errors import MdclusterError
 
 XML_MAX_BYTES: Final = 1 << 20
+_CPUS_MAX: Final = 16384  # as in libvirt
 
 
 class GuestError(MdclusterError):
@@ -40,6 +42,11 @@ class GuestDisk:
     # The images below it. A definition often omits them, but a running guest's XML has them all.
     backing: tuple[Source, ...] = field(default=(), compare=False)
 
+    @property
+    def images(self) -> tuple[Source, ...]:
+        """The disk's own image, and then those below it."""
+        return Source(self.kind, self.source), *self.backing
+
 
 @dataclass(frozen=True, slots=True)
 class Machine:
@@ -56,6 +63,8 @@ class Domain:
     name: str
     uuid: str
     memory_kib: int
+    # The parts of that memory in huge pages, by the pages' size. The size 0 is the host's default.
+    huge_kib: Mapping[int, int] = field(hash=False)
     machine: Machine
     cpu: str  # the XML of a named CPU model, or '' if the guest takes the host's
     disks: tuple[GuestDisk, ...]
@@ -97,20 +106,25 @@ def _domain(root: Element) -> Domain:
 
     nic = "devices/interface[@type='{}']/source"
     bridges = values(nic.format("bridge"), "bridge") + values(nic.format("direct"), "dev")
+    networks = values(nic.format("network"), "network")
+    networks += values("devices/graphics/listen[@type='network']", "network")
     secrets = values("devices/tpm/backend/encryption", "secret")
     secrets += values("devices/disk//secret", "uuid")
+    secrets += values("os/nvram//secret", "uuid")
     arch, machine = value("os/type", "arch"), value("os/type", "machine")
     variables = text("os/nvram") or value("os/nvram/source", "file")
+    variables = variables or value("os/nvram[@type='network']/source", "protocol")
     passed = "hostdev", "interface[@type='hostdev']", "tpm/backend[@type='passthrough']"
     return Domain(
         name=root.findtext("name", ""),
         uuid=str(uuid.UUID(text("uuid"))),
         memory_kib=int(text("memory")),  # libvirt always writes KiB.
+        huge_kib=_huge_kib(root, int(text("memory"))),
         machine=Machine(root.get("type", ""), text("devices/emulator"), arch, machine),
         cpu=_named_cpu(root.find("cpu")),
         disks=tuple(one for disk in root.iterfind("devices/disk") for one in _disks(disk)),
         bridges=tuple(bridges),
-        networks=tuple(values(nic.format("network"), "network")),
+        networks=tuple(networks),
         boot_files=tuple(filter(None, map(text, ("os/loader", "os/kernel", "os/initrd")))),
         needs_uefi=value("os", "firmware") == "efi" and not text("os/loader"),
         variables=variables or value("os/nvram/source", "dev"),
@@ -119,6 +133,31 @@ def _domain(root: Element) -> Domain:
         has_host_devices=any(root.find(f"devices/{path}") is not None for path in passed),
         xml=ElementTree.tostring(root, "unicode"),
     )
+
+
+def number_set(text: str) -> set[int]:
+    """Parse a list of CPUs or NUMA nodes, such as "0-7,^2". Raise `ValueError` if it is none."""
+    found = set[int]()
+    for part in text.replace(" ", "").split(","):
+        first, _, last = part.removeprefix("^").partition("-")
+        numbers = range(int(first), min(int(last or first), _CPUS_MAX) + 1) or [int(first)]
+        found = found - {*numbers} if part.startswith("^") else found | {*numbers}
+    return found
+
+
+def _huge_kib(root: Element, memory_kib: int) -> dict[int, int]:
+    if (backing := root.find("memoryBacking/hugepages")) is None:
+        return {}
+    # A page without a node set is for all of the guest's NUMA cells that no other page names.
+    sizes = {one.get("nodeset"): int(one.get("size", "")) for one in backing} or {None: 0}
+    by_cell = {cell: size for cells, size in sizes.items() if cells for cell in number_set(cells)}
+    found = Counter[int]()
+    for cell in root.iterfind("cpu/numa/cell"):
+        if size := by_cell.get(int(cell.get("id", ""))):
+            found[size] += int(cell.get("memory", ""))
+    if None in sizes:
+        found[sizes[None]] += memory_kib - found.total()
+    return dict(found)
 
 
 def _named_cpu(cpu: Element | None) -> str:

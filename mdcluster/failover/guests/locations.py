@@ -28,6 +28,9 @@ _LINKS_MAX: Final = 40  # as in the kernel
 _BY_MAPPED_NAME: Final = "/dev/disk/by-id/dm-name-"
 _BY_CONTENT: Final = re.compile(r"/dev/disk/(by-id/(md|dm|lvm)-|by-(part)?(uuid|label)/)[^/]+")
 """udev's links that follow from a device's contents, and so are the same on every host."""
+_SHARED_FILE_SYSTEMS: Final = frozenset(
+    ("nfs", "nfs4", "cifs", "smb3", "ceph", "fuse.glusterfs", "gfs2", "ocfs2")
+)
 
 
 class Location(Enum):
@@ -49,13 +52,15 @@ class Locator:
         self._other_arrays = {*array_names} - {*spec.arrays}
 
     def locate(self, path: str) -> Location:
-        names = self._aliases(path)
+        *links, last = self._aliases(path)
+        # A link in a file system says nothing about its target, but one in /dev names its device.
+        names = [*(one for one in links if one.startswith("/dev/")), last]
         is_portable = any(self._is_named(x) or _BY_CONTENT.fullmatch(x) for x in names)
-        may_look = self._may_look_into(os.path.dirname(names[-1]))
-        if may_look and (number := device_number(self._root, names[-1])):
+        may_look = self._may_look_into(os.path.dirname(last))
+        if may_look and (number := device_number(self._root, last)):
             is_ours = number in self._devices
-        elif mount := self._mount_of(names[-1]):
-            is_ours, is_portable = self._is_ours(mount), self._is_named(names[-1])
+        elif mount := self._mount_of(last):
+            is_ours, is_portable = self._is_ours(mount), self._is_named(last)
         else:
             is_ours = any(map(self._is_expected, names))
         if not is_ours:
@@ -66,6 +71,11 @@ class Locator:
         """Return whether the guest will find the path. One on the arrays comes with them."""
         is_outside = self.locate(path) is Location.OUTSIDE
         return not is_outside or os.path.exists(self._root / self._aliases(path)[-1].lstrip("/"))
+
+    def is_shared(self, path: str) -> bool:
+        """Return whether the path is on a file system that several hosts can mount."""
+        mount = self._innermost(self._aliases(path)[-1])
+        return mount is not None and mount.kind in _SHARED_FILE_SYSTEMS
 
     def logical_volume(self, path: str) -> tuple[str, str] | None:
         """Return the failover's volume group and the volume in it that the path names, or None."""
@@ -97,10 +107,14 @@ class Locator:
     def _is_expected(self, path: str) -> bool:
         """Return whether a path that leads to none of this host's devices would be on the arrays.
 
-        An active array has all its partitions and links. A logical volume may be inactive.
+        An active array has all its partitions, and an open layer its links. A logical volume may
+        be inactive.
         """
-        if self._is_array(path) or _BY_CONTENT.fullmatch(path):
-            return not self._devices
+        is_active = all(map(self._stack.exists, self._stack.arrays))
+        if self._is_array(path):
+            return not is_active
+        if _BY_CONTENT.fullmatch(path):
+            return not (is_active and self._stack.open_layers() >= {*self._spec.layers})
         return self._is_named(path)
 
     def _aliases(self, path: str) -> list[str]:
@@ -130,12 +144,19 @@ class Locator:
     # --- by number -------------------------------------------------------------------------------
 
     @cached_property
+    def _stack(self) -> Devices:
+        return Devices(self._root, (array_device(self._root, one) for one in self._spec.arrays))
+
+    @cached_property
     def _devices(self) -> dict[str, str]:
-        """The path of each active array and of each device above one, by its number."""
-        devices = Devices(self._root, (array_device(self._root, x) for x in self._spec.arrays))
-        found = (x for x in (*devices.arrays, *devices.above()) if devices.exists(x))
+        """The path of each array and of each device above one, by its number.
+
+        A standby has an array without a size while it runs that array's sync.
+        """
+        devices = self._stack
         block = self._root / "sys/class/block"
-        return {read_attribute(block / one, "dev"): devices.path(one) for one in found}
+        found = ((read_attribute(block / x, "dev"), x) for x in (*devices.arrays, *devices.above()))
+        return {number: devices.path(one) for number, one in found if number}
 
     @cached_property
     def _mounts(self) -> list[Mount]:
@@ -153,8 +174,11 @@ class Locator:
         """Return the innermost mount with the path, if one of the arrays' mounts is around it."""
         if not any(is_within(path, str(one.point)) for one in self._own_mounts):
             return None
-        around = (one for one in reversed(self._mounts) if is_within(path, str(one.point)))
-        return max(around, key=lambda one: len(one.point.parts))
+        return self._innermost(path)
+
+    def _innermost(self, path: str) -> Mount | None:
+        around = (one for one in reversed(self._mounts) if Path(path).is_relative_to(one.point))
+        return max(around, key=lambda one: len(one.point.parts), default=None)
 
 
 def device_number(root: Path, path: str) -> str:

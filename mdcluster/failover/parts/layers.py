@@ -7,7 +7,7 @@
   which hangs or fails once the storage is gone.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from mdcluster.core.model.failover import Layer, LayerKind
@@ -112,24 +112,48 @@ class VolumeGroup:
             cause = f"LVM's activation filter has skipped the volume group {self._name}"
             raise PartError(f"{cause}; {allowed.cure(self._name)}")
 
+    async def activate_skipped(self, volume: str) -> None:
+        """Activate a volume that `vgchange` has left out, as it does every thin snapshot."""
+        mapped = "-".join(one.replace("-", "--") for one in (self._name, volume))
+        if mapped in map(self._devices.name, self._devices.above()):
+            return
+        options = [self._read_only] if self._devices.are_read_only else []
+        await self._lvm(
+            "lvchange", *options, "--activate=y", "--ignoreactivationskip", volume=volume
+        )
+
+    @property
+    def _read_only(self) -> str:
+        return f'--config=activation/read_only_volume_list=["{self._name}"]'
+
     async def _activate(self) -> None:
         if self._devices.are_read_only:
-            setting = f'--config=activation/read_only_volume_list=["{self._name}"]'
-            await self._lvm("vgchange", setting, "--activate=y")
+            await self._lvm("vgchange", self._read_only, "--activate=y")
             return
         # The flag is in the group's metadata, so it stops udev on every host, also at boot.
         if (await self.report()).vg_autoactivation == "1":
             await self._lvm("vgchange", "--setautoactivation=n")
         await self._lvm("vgchange", "--activate=y")
 
-    async def _lvm(self, verb: str, *options: str) -> str:
+    async def _lvm(self, verb: str, *options: str, volume: str = "") -> str:
         devices, own = self._devices, Layer(LayerKind.LVM, self._name)
         below = (one for one in (*devices.arrays, *devices.above()) if devices.layer(one) != own)
         only = f"--devices={','.join(map(devices.path, below))}"
-        done = await self._commands.run("lvm", verb, only, *self._locking, *options, self._name)
+        name = f"{self._name}/{volume}" if volume else self._name
+        done = await self._commands.run("lvm", verb, only, *self._locking, *options, name)
         if done.code:
-            raise PartError(f"{verb} has failed for {self._name}: {done.logged_summary(verb)}")
+            raise PartError(f"{verb} has failed for {name}: {done.logged_summary(verb)}")
         return done.output
+
+
+async def activate_volumes(
+    host: Host, commands: Commands, setup: HostSetup, spec: Spec, volumes: Iterable[tuple[str, str]]
+) -> None:
+    """Activate those of a guest's logical volumes that are inactive. Each is given by its volume
+    group and its name. Raise `PartError` if LVM fails."""
+    for group, volume in () if setup.is_embedded else volumes:
+        devices, is_locked = devices_of(host, setup, spec), host.lvm_locks.holds(group)
+        await VolumeGroup(commands, devices, group, is_locked=is_locked).activate_skipped(volume)
 
 
 class Layers(ServicePart):

@@ -8,13 +8,15 @@ import pytest
 from mdcluster.core.model.failover import Layer, LayerKind
 from mdcluster.failover.guests import checks
 from mdcluster.failover.guests.domain import parse_domain
-from mdcluster.failover.model.records import Blocker, Hazard, Spec, VolumeSpec
+from mdcluster.failover.guests.safeguards import shutdown_problem
+from mdcluster.failover.guests.validation import VALID_S, Validator, trial_xml
+from mdcluster.failover.guests.virsh import Virsh
+from mdcluster.failover.model.records import Blocker, Hazard
 from mdcluster.handlers.failover.guest_checks import Inspector
 from tests.support.guest_hosts import SPEC
 from tests.support.mock_libvirt import MACHINE, disk_xml, guest_uuid, guest_xml
 
 LAYERS = (Layer(LayerKind.LUKS, "secret"), Layer(LayerKind.LVM, "my-vg"))
-STACKED = Spec((VolumeSpec("pool1"), VolumeSpec("images", "/srv/images")), layers=LAYERS)
 PLAIN = guest_xml("web", "/dev/md/r")
 CPU = "<cpu mode='custom'><model>EPYC</model></cpu>"
 NETWORK = "<interface type='network'><source network='lan'/></interface>"
@@ -29,18 +31,6 @@ async def findings(host, xml, spec=SPEC):
     found = [*checks.file_problems(host.files, domain, spec)]
     found += [Blocker(text) async for text in checks.libvirt_problems(host.wrapper, [domain])]
     return [f"hazard: {one.text}" if isinstance(one, Hazard) else one.text for one in found]
-
-
-def test_a_disk_is_judged_by_its_name(host):
-    def is_on_arrays(path):
-        return checks.uses_arrays(host.files, parse_domain(guest_xml("web", path)), STACKED)
-
-    inside = "md/pool1 md_pool1p2 md/images3 my-vg/web mapper/my--vg-web mapper/secret"
-    outside = "md/pool12 md/pool my/vg mapper/my--vg--2-web mapper/secret2 sda my-vg/../sda"
-    assert all(is_on_arrays(f"/dev/{name}") for name in inside.split())
-    assert not any(is_on_arrays(f"/dev/{name}") for name in outside.split())
-    assert is_on_arrays("/srv/images/web.qcow2")
-    assert not is_on_arrays("/srv/images2/web.qcow2")
 
 
 async def test_a_sound_guest_has_no_findings(host):
@@ -120,6 +110,111 @@ async def test_firmware_that_libvirt_would_choose_must_exist(host):
 async def test_the_host_must_not_open_the_volumes_on_a_guests_disk(host):
     (found,) = await findings(host, PLAIN, SPEC._replace(layers=LAYERS[1:]))
     assert "holds the volume group my-vg, which the host has opened too" in found
+
+
+def refusal(host, xml, *, is_author=False):
+    return checks.start_refusal(host.files, parse_domain(xml), SPEC, is_author=is_author)
+
+
+@pytest.mark.parametrize(
+    "xml",
+    [
+        with_devices(disk_xml("/var/tmp/overlay", "vdb")),
+        with_devices("<disk type='network'><source protocol='rbd' name='a'/></disk>"),
+        with_devices("<disk type='nvme'><source type='pci' namespace='1'/></disk>"),
+        PLAIN.replace(
+            "dev='/dev/md/r'/>",
+            "dev='/dev/md/r'><dataStore type='file'><source file='/data'/></dataStore></source>",
+        ),
+        PLAIN.replace("/var/lib/libvirt/qemu/nvram", "/root"),
+        PLAIN.replace("'2.0'/>", "'2.0'><source type='dir' path='/root'/></backend>"),
+    ],
+    ids=["overlay", "network", "nvme", "data file", "variables", "tpm"],
+)
+def test_only_the_host_that_wrote_data_outside_the_arrays_starts_from_it(host, xml):
+    host.write("var/tmp/overlay", "of an earlier backup")
+    assert refusal(host, xml)
+    assert refusal(host, xml, is_author=True) is None
+
+
+def test_a_start_is_refused_only_where_that_helps(host):
+    assert refusal(host, guest_xml("web", "/dev/md/r", cache="unsafe")) is None
+    assert refusal(host, with_devices("<shmem name='a'/>")) is None
+    assert "br1" in refusal(host, PLAIN.replace("br0", "br1"), is_author=True)
+
+
+async def test_names_in_advice_stay_one_word(host):
+    host.write("etc/libvirt/qemu/autostart/web 2.xml")
+    host.write("var/lib/libvirt/qemu/save/web 2.save")
+    xml = guest_xml("web 2", "/dev/md/r", devices=NETWORK.replace("lan", "lan;reboot"))
+    host.write("etc/libvirt/qemu/web 1.xml", xml.replace("<name>web 2", "<name>web 1"))
+    text = " ".join(await findings(host, xml))
+    for words in ("--disable 'web 2'", "-remove 'web 2'", "'web 1' 'web 2'", "start 'lan;reboot'"):
+        assert words in text
+
+
+async def test_libvirt_is_asked_once_about_each_definition(host):
+    def trials():
+        return sum("domxml-to-native" in one for one in calls)
+
+    async def rejected():
+        return [one.name for one, _ in await validator.rejections(virsh, domains)]
+
+    async def run(*argv):
+        calls.append(argv)
+        return await host.commands.run(*argv)
+
+    calls, now_s = [], 0
+    virsh, validator = Virsh(run, str(host.program)), Validator(lambda: now_s)
+    watchdog = "<watchdog model='itco' action='reset'/>"
+    domains = [parse_domain(guest_xml(x, "/dev/md/r", devices=watchdog)) for x in ("a", "b")]
+    domains.append(parse_domain(PLAIN))
+    host.write("mock/unknown-models", "itco")
+    assert (await rejected(), trials()) == (["a", "b"], 3)
+    assert (await rejected(), trials()) == (["a", "b"], 4)
+    host.write("mock/unknown-models")
+    assert (await rejected(), trials()) == ([], 6)
+    assert (await rejected(), trials()) == ([], 6)
+    domains = domains[2:]
+    host.write("mock/version", "11.3.0")
+    assert (await rejected(), trials()) == ([], 7)
+    now_s += VALID_S
+    assert (await rejected(), trials()) == ([], 8)
+
+
+async def test_an_older_libvirt_rejects_a_newer_definition(host):
+    host.write("mock/unknown-models", "itco")
+    (found,) = await findings(host, with_devices("<watchdog model='itco'/>"))
+    assert found.startswith("libvirt rejects the definition of web")
+    assert "itco" in found
+
+
+def test_the_trial_touches_no_device_of_the_host():
+    tpm = "<tpm><backend type='passthrough'/></tpm>"
+    trial = parse_domain(trial_xml(parse_domain(with_devices(f"{NETWORK}{tpm}<hostdev/>"))))
+    assert (trial.bridges, trial.networks, trial.has_host_devices) == ((), (), False)
+    assert trial.disks == parse_domain(PLAIN).disks
+
+
+def test_a_hosts_shutdown_needs_libvirt_guests(host):
+    assert shutdown_problem(host.root) is None  # There is no systemd.
+    host.write("run/systemd/system/any")
+    for path in (
+        "etc/systemd/system/multi-user.target.wants/libvirt-guests.service",
+        "run/systemd/units/invocation:libvirt-guests.service",
+    ):
+        assert "systemctl enable --now libvirt-guests" in shutdown_problem(host.root)
+        host.write(path)
+    script = 'ON_SHUTDOWN="{}"\ngueststatus() {{\n        ON_SHUTDOWN="shutdown"\n}}'
+    host.write("usr/lib/libvirt/libvirt-guests.sh", script.format("suspend"))
+    assert "ON_SHUTDOWN=shutdown in /etc/default/libvirt-guests" in shutdown_problem(host.root)
+    host.write("usr/lib/libvirt/libvirt-guests.sh", script.format("shutdown"))
+    host.write("etc/default/libvirt-guests", "#ON_SHUTDOWN=suspend")
+    assert shutdown_problem(host.root) is None
+    host.write("etc/default/libvirt-guests", "# Action\nON_SHUTDOWN=suspend")
+    assert "saves the guests' memory" in shutdown_problem(host.root)
+    host.write("etc/libvirt/qemu.conf", 'auto_shutdown_try_shutdown = "all"')
+    assert shutdown_problem(host.root) is None
 
 
 async def test_the_daemons_virsh_does_not_inherit_its_scheduling_policy(monkeypatch):

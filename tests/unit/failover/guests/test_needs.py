@@ -1,0 +1,127 @@
+"""Whatever a guest needs from its host is verified there, or reported."""
+
+import pytest
+
+from mdcluster.failover.guests import checks
+from mdcluster.failover.guests.domain import number_set, parse_domain
+from mdcluster.failover.model.records import Blocker, Hazard
+from tests.support.guest_hosts import SPEC
+from tests.support.mock_libvirt import disk_xml, guest_xml
+
+CD = "<disk type='{}' device='cdrom'><source {}/><target dev='sda'/><readonly/></disk>"
+VNC = "<graphics type='vnc' listen='{0}'><listen type='address' address='{0}'/></graphics>"
+FILTER = "<interface type='bridge'><source bridge='br0'/><filterref filter='own'/></interface>"
+SHARE = "<filesystem type='mount'><source dir='/srv/a'/><target dir='/a'/><readonly/></filesystem>"
+POOL = "<poolstate><pool><target><path>/srv</path></target></pool></poolstate>"
+ONLINE_CPUS, ONLINE_NODES = (f"sys/devices/system/{one}/online" for one in ("cpu", "node"))
+TRIE = "  |-- 192.0.2.{}\n     /24 link UNICAST\n     /32 host LOCAL\n  |-- 192.0.2.255\n"
+
+
+def problems(host, devices="", top="", spec=SPEC):
+    domain = parse_domain(guest_xml("web", "/dev/md/r", devices=devices, extra=top))
+    return [*checks.file_problems(host.files, domain, spec)]
+
+
+@pytest.mark.parametrize(
+    ("xml", "words", "cure"),
+    [
+        (CD.format("file", "file='/a' startupPolicy='requisite'"), "needs /a", {"a": ""}),
+        (
+            CD.format("volume", "pool='isos' volume='a'"),
+            "needs the storage pool isos",
+            {"run/libvirt/storage/isos.xml": POOL, "srv/a": ""},
+        ),
+        (SHARE, "needs /srv/a", {"srv/a/file": ""}),
+        (VNC.format("192.0.2.11"), "listens on 192.0.2.11", {"proc/net/fib_trie": TRIE.format(11)}),
+        (VNC.format("fd00::1"), "listens on fd00::1", {"proc/net/if_inet6": f"fd{1:030} 02 40"}),
+        (FILTER, "the network filter own", {"etc/libvirt/nwfilter/own.xml": "<filter/>"}),
+        ("<serial type='file'><source path='/logs/a'/></serial>", "needs /logs,", {"logs/b": ""}),
+        ("<serial type='pty'><log file='/logs/a'/></serial>", "needs /logs,", {"logs/b": ""}),
+        ("<rng><backend model='random'>/dev/hwrng</backend></rng>", "hwrng", {"dev/hwrng": ""}),
+        ("<vcpu cpuset='0-46,^3'>1</vcpu>", "has only 0-15", {ONLINE_CPUS: "0-2,4-47"}),
+        ("<cputune><vcpupin vcpu='0' cpuset='46'/></cputune>", "CPUs 46", {ONLINE_CPUS: "0-47"}),
+        ("<numatune><memory nodeset='1'/></numatune>", "NUMA nodes 1", {ONLINE_NODES: "0-1"}),
+    ],
+    ids=lambda value: value if isinstance(value, str) and "<" not in value else "",
+)
+def test_a_need_is_a_finding_until_the_host_has_it(host, xml, words, cure):
+    host.write(ONLINE_CPUS, "0-15")
+    host.write("proc/net/fib_trie", TRIE.format(12))
+    parts = {"top" if xml.startswith(("<vcpu", "<cputune", "<numa")) else "devices": xml}
+    (found,) = problems(host, **parts)
+    assert isinstance(found, Blocker)
+    assert words in found.text
+    for path, text in cure.items():
+        host.write(path, text)
+    assert problems(host, **parts) == []
+
+
+@pytest.mark.parametrize(
+    ("devices", "top", "words"),
+    [
+        ("<shmem name='a'/>", "", "<devices/shmem>"),
+        ("<of-the-future/>", "", "<devices/of-the-future>"),
+        ("<video><of-the-future/></video>", "", "<devices/video/of-the-future>"),
+        ("<video><model future='/a'/></video>", "", "attribute future of <devices/video/model>"),
+        ("<video><model dev='card0'/></video>", "", "attribute dev of"),
+        ("<interface type='ethernet'/>", "", "<devices/interface> of the type ethernet"),
+        ("<input type='evdev'/>", "", "of the type evdev"),
+        ("<graphics type='spice'><gl enable='yes'/></graphics>", "", "<devices/graphics/gl>"),
+        (CD.format("network", "protocol='https' name='a'"), "", "<devices/disk/source>"),
+        (VNC.format("alpha.example"), "", "listens on alpha.example"),
+        ("", "<q:commandline xmlns:q='urn:q'/>", "<commandline>"),
+        ("", "<seclabel type='static' model='selinux'/>", "<seclabel>"),
+        ("", "<vcpu cpuset='1'>1</vcpu>", "pinned to the CPUs 1"),  # This host lists no CPUs.
+    ],
+    ids=lambda value: value[:24],
+)
+def test_what_no_check_can_verify_is_reported(host, devices, top, words):
+    (found,) = problems(host, devices, top)
+    assert isinstance(found, Hazard)
+    assert words in found.text
+    assert "no check can verify" in found.text
+
+
+def test_a_base_image_outside_the_arrays_is_never_safe(host):
+    def based_on(*paths):
+        chain = "".join(f"<backingStore type='file'><source file='{one}'/>" for one in paths)
+        disk = disk_xml("/dev/md/r1", "vdb", extra=chain + "</backingStore>" * len(paths))
+        return [type(one) for one in problems(host, disk)]
+
+    assert based_on("/dev/md/r2") == []
+    assert based_on("/dev/md/r2", "/srv/base") == [Blocker]
+    host.write("srv/base")
+    assert based_on("/dev/md/r2", "/srv/base") == [Hazard]
+
+
+def test_a_serial_port_of_the_host_cannot_move(host):
+    serial = "<serial type='dev'><source path='/dev/ttyUSB0'/></serial>"
+    assert [type(one) for one in problems(host, serial)] == [Blocker, Hazard]
+    host.write("dev/ttyUSB0")
+    assert [type(one) for one in problems(host, serial)] == [Hazard]
+
+
+def test_a_filter_needs_those_that_it_includes(host):
+    includes = "<filter><filterref filter='own'/><filterref filter='inner'/></filter>"
+    host.write("etc/libvirt/nwfilter/own.xml", includes)
+    (found,) = problems(host, FILTER)
+    assert "the network filter inner" in found.text
+
+
+def test_a_console_may_listen_on_the_failovers_address_and_a_free_port(host):
+    console = VNC.format("192.0.2.11").replace("listen=", "autoport='no' port='5901' listen=")
+    spec = SPEC._replace(address="192.0.2.11/24")
+    host.write("proc/net/tcp", "0: 00000000:170C 00000000:0000 0A 0")
+    assert problems(host, console, spec=spec) == []
+    host.write("proc/net/tcp", "0: 00000000:170D 00000000:0000 0A 0")
+    (found,) = problems(host, console, spec=spec)
+    assert "the port 5901, which is in use" in found.text
+
+
+def test_an_optional_medium_may_be_missing(host):
+    assert problems(host, CD.format("file", "file='/a' startupPolicy='optional'")) == []
+
+
+def test_a_list_of_cpus_is_read_as_libvirt_does():
+    assert number_set("0-3,^2, 7") == {0, 1, 3, 7}
+    assert len(number_set("0-99999999999")) < 100_000
