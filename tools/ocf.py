@@ -63,6 +63,7 @@ class ResourceAgent:
         known = array.name
         if array.failover:
             cure = f"delete this resource, or run mdcadm --failover-remove {known}"
+            cure += ", which stops its services and guests"
             return _fail(ERR_CONFIGURED, f"{known} is managed by its failover; {cure}")
         if known != self._name:  # Refuse an alias: without a daemon, only the real name is found.
             return _fail(ERR_CONFIGURED, f"{self._name} is an alias; set array={known}")

@@ -11,8 +11,9 @@ from mdcluster.core.effects import ClientReply
 from mdcluster.core.events import ChangeRequested, DryRunRequested
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId
-from mdcluster.core.model.reasons import ReplyState
+from mdcluster.core.model.reasons import Code, ReplyState
 from mdcluster.core.view import NodeView
+from mdcluster.errors import RequestError
 from mdcluster.md.driver import Driver
 from mdcluster.md.results import ArrayStatus, DriverError
 from mdcluster.members.discovery.registry import DeviceRegistry
@@ -21,7 +22,7 @@ from mdcluster.runtime import observe
 from mdcluster.runtime.loop import Runtime
 from mdcluster.status import views
 from mdcluster.status.differences import DisplayNames
-from mdcluster.status.failover.cures import adapt_refusal
+from mdcluster.status.failover.cures import adapt_refusal, guest_name_refusal
 
 PROGRESS_INTERVAL_S: Final = 0.25
 """The longest interval at which a waiting command rechecks the state and reports progress."""
@@ -59,7 +60,13 @@ class NodeAccess:
         return views.array_states(self.view_without_waits())
 
     def array(self, name: str) -> ArrayState:
-        return find_array(self.states(), name)
+        try:
+            return find_array(self.states(), name)
+        except RequestError as error:
+            is_unknown = error.refusal.code == Code.NOT_FOUND
+            if is_unknown and (refusal := guest_name_refusal(self.view_without_waits(), name)):
+                raise RequestError(refusal) from None
+            raise
 
     def stopped_here(self, state: ArrayState) -> bool:
         return views.is_stopped_here(self.view_without_waits(), state, self.default_scope)

@@ -261,7 +261,9 @@ def named_waits(view: NodeView, array: ArrayId | None = None) -> tuple[WaitInfo,
         if array is None or w.key == array
     ]
     for state in (one for one in states if array is None or one.uuid == array):
-        found += [*_paused_or_readonly_waits(state), *_migration_waits(state, names)]
+        found += _paused_or_readonly_waits(state)
+        if failover_of(view.cluster, state.uuid) is None:  # A failover explains its own migration.
+            found += _migration_waits(state, names)
         found += unfinished.waits(state)
     return (*found, *reports.waits(view, array))
 

@@ -12,15 +12,16 @@ DESTRUCTIVE_OPTIONS: Final = frozenset(
         *("zero-superblock", "kill-subarray", "init-quorum-disk", "test-storage", "resolve-fork"),
         *("fail", "remove", "add", "add-spare", "replace", "rejoin", "force", "assume-clean"),
         *("stop", "deactivate", "shutdown", "failover-stop", "failover-remove", "remove-node"),
-        *("fence-ack", "fence-drill", "continue-without"),
+        *("fence-ack", "fence-drill", "continue-without", "drain", "cold"),
     }
 )
 """These options can destroy data or stop a service, so a guess never names one of them."""
 _OPTIONS_BY_WORD: Final = {
     **dict.fromkeys(("status", "state", "list", "show", "info"), ("detail", "cluster")),
     **dict.fromkeys(("forecast", "predict"), ("what-if",)),
+    **dict.fromkeys(("domain", "domains", "vm", "vms"), ("guest",)),
 }
-"""An unknown option with one of these words asks for a report, so no change is suggested for it."""
+"""The options that these words stand for, although another option may be spelt more like them."""
 
 
 def similar_options(name: str) -> list[str]:

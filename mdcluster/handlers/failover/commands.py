@@ -11,7 +11,7 @@ from mdcluster.control.routine_waits import ROUTINE_MS
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
 from mdcluster.core.events import ChangeRequested
-from mdcluster.core.model.failover import Mode, Phase, Stage
+from mdcluster.core.model.failover import GuestState, Mode, Phase, Stage
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of
@@ -54,9 +54,7 @@ class FailoverCommands:
             return None
         for goal in self._goals(verb, args).values():
             if (old := goal.before) and old.owner and self._stops_services(goal, args, old):
-                is_live = old.guests and not self._is_cold(goal, args)
-                what = "guests of {} migrate from {}" if is_live else "services of {} stop on {}"
-                risks.append(f"the {what.format(old.name, old.owner)}")
+                risks.append(interruption(old, is_cold=self._is_cold(goal, args)))
         await self._check_migrations(verb, args, sink)
         risks += await self._check_users(verb, args)
         return plan._replace(risks=(*plan.risks, *risks))
@@ -187,6 +185,16 @@ class FailoverCommands:
                 sink.waiting(last_text := text)
             await self._node.next_event()
         return info
+
+
+def interruption(info: FailoverInfo, *, is_cold: bool) -> str:
+    """Say what a stop or a move does to the failover's services."""
+    if info.guests and not is_cold:
+        return f"the guests of {info.name} migrate from {info.owner}"
+    hosts = " and ".join(filter(None, (info.owner, info.peer)))
+    text = f"the services of {info.name} stop on {hosts}"
+    names = ", ".join(one.name for one in info.guests if one.state != GuestState.OFF)
+    return f"{text}, and these guests are shut down: {names}" if names else text
 
 
 def _timeout_s(info: FailoverInfo) -> float:

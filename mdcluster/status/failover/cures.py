@@ -2,21 +2,23 @@
 
 Such an array refuses these commands, so the advice needs the failover's commands. The rules that
 give the advice see only an array's state, so their cures are adapted when a reply is built.
+An adapted cure that shuts guests down says so.
 """
 
 from typing import Final
 
 from mdcluster.control.arrays import WaitInfo
-from mdcluster.core.model.cures import Cure, Hint, cures_of
+from mdcluster.core.model.cures import Cure, Hint, cures_of, mdcadm
 from mdcluster.core.model.failover import Failover
 from mdcluster.core.model.message_parts import parts_of
-from mdcluster.core.model.reasons import Refusal
+from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.view import NodeView
-from mdcluster.status.failover.reports import array_names, is_managed
+from mdcluster.status.failover.reports import array_names, infos, is_managed
 
 _STARTS: Final = frozenset({"--activate", "--assemble"})
 _STOPS: Final = frozenset({"--stop", "--deactivate"})
 _ENDINGS: Final = frozenset({"--forget", "--release", "--shared"})
+_FAILOVER_STOPS: Final = frozenset({"--failover-stop", "--failover-remove"})
 
 
 def adapt_refusal(refusal: Refusal, view: NodeView) -> Refusal:
@@ -33,13 +35,35 @@ def adapt_wait(wait: WaitInfo, view: NodeView) -> WaitInfo:
     return wait._replace(ends=_adapt_text(wait.ends, old, view), cures=cures)
 
 
+def guest_name_refusal(view: NodeView, name: str) -> Refusal | None:
+    """Return the refusal for a guest's name in place of an array's, or None if no guest has it.
+
+    The refused command is not repeated with the array, on which it would affect every guest.
+    """
+    for info in infos(view):
+        if any(guest.name == name for guest in info.guests):
+            cause = f"{name} is not an array, but a guest of the failover of {info.name}"
+            return Refusal(Code.NOT_FOUND, cause, Hint("see ", mdcadm("--detail", info.name)))
+    return None
+
+
 def _adapt_text(text: str, cures: tuple[Cure, ...], view: NodeView) -> Hint:
-    return Hint(*(_adapt(x, view) if isinstance(x, Cure) else x for x in parts_of(text, cures)))
+    old = [*parts_of(text, cures)]
+    new = [_adapt(part, view) if isinstance(part, Cure) else part for part in old]
+    firsts = (x.commands[0] for x in new if isinstance(x, Cure) and x not in old)
+    stopped = {command[2]: command[1] for command in firsts if command[1] in _FAILOVER_STOPS}
+    consequences = (
+        f"; {stopped[volume.array]} shuts down the guests of {info.name}"
+        for info in (infos(view) if stopped else ())
+        for volume in info.volumes
+        if info.guests and info.owner and volume.array in stopped
+    )
+    return Hint(*new, *consequences)
 
 
 def _adapt(cure: Cure, view: NodeView) -> Cure:
     words, names = {word for command in cure.commands for word in command}, array_names(view)
-    if words.isdisjoint({"--failover-stop", "--failover-remove"}):  # It is not adapted yet.
+    if words.isdisjoint(_FAILOVER_STOPS):  # It is not adapted yet.
         for failover in view.cluster.failovers:
             for array in failover.arrays:
                 if words & {array, name := names.get(array, array)}:

@@ -170,9 +170,12 @@ def _next_step(info: FailoverInfo) -> str:
 
 def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
     if info.state == Stage.STOPPING:
-        return f"you end whatever still uses it on {info.owner}, or reboot that host"
+        reboot = "reboot that host, which shuts down all that still runs there"
+        return f"you end whatever still uses it on {info.owner}, or {reboot}"
     if info.mode == Mode.SUSPENDED:
         return Hint("you run ", mdcadm("--failover-resume", info.name))
+    if info.has_fault and info.state == Stage.STARTING:  # A start that merely waits moves nothing.
+        return f"that is fixed on {info.owner}"
     if info.has_fault:
         return f"that is fixed on {info.owner}, or another candidate can serve it"
     may_stay = info.owner not in drained and info.owner in (info.candidates or (info.owner,))

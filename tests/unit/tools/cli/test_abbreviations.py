@@ -52,6 +52,11 @@ def test_a_guess_at_the_forecast_leads_to_it(word):
     assert refusal_of(word).endswith("did you mean --what-if?")
 
 
+@pytest.mark.parametrize("word", ["--domain", "--domain=web", "--vm"])
+def test_another_word_for_a_guest_leads_to_that_option(word):
+    assert refusal_of("--failover", "a", word).endswith("did you mean --guest?")
+
+
 def test_no_typo_is_corrected_to_a_destructive_option():
     assert OPTIONS.keys() >= DESTRUCTIVE_OPTIONS
     for name in (*OPTIONS, *SYNONYMS):
