@@ -25,12 +25,19 @@ _GUEST_TROUBLES: Final = {
     "crashed": "keeps crashing",
     "io_error": "is paused after an I/O error",
     "unstarted": "cannot start",
+    "paused": "is paused",
+    "asleep": "has suspended itself",
+    "unresumed": "was not resumed after its migration",
+    "restarting": "has crashed and awaits its restart",
+    "ended": "has stopped",
 }
 
 
 class GuestInfo(NamedTuple):
     name: str
-    state: str  # off, crashed, io_error, unstarted; or else running, starting, stopping or stopped
+    state: str  # `docs/json/cluster.json` lists the states
+    crashes: int = 0  # the recent ones, after each of which it is restarted
+    detail: str = ""  # the cause of its state, or else of its latest crash
 
 
 class VolumeInfo(NamedTuple):
@@ -124,7 +131,7 @@ def is_outage(info: FailoverInfo) -> bool:
 
 
 def troubled_guests(info: FailoverInfo) -> list[GuestInfo]:
-    """Return the guests that keep crashing, cannot start, or are paused after an I/O error.
+    """Return the guests that should execute, but do not.
 
     The list is empty unless the failover is starting or running.
     """
@@ -133,20 +140,49 @@ def troubled_guests(info: FailoverInfo) -> list[GuestInfo]:
 
 
 def guest_text(guest: GuestInfo, info: FailoverInfo) -> str:
-    return f"the guest {guest.name} {_GUEST_TROUBLES[guest.state]} on {info.owner}"
+    return _guest_event(guest, _GUEST_TROUBLES[guest.state], info)
+
+
+def crash_text(guest: GuestInfo, info: FailoverInfo) -> str:
+    """Report the latest of the crashes that `guest.crashes` counts."""
+    is_cause = guest.state in ("running", "starting", "restarting")  # It has no newer trouble.
+    return _guest_event(guest if is_cause else guest._replace(detail=""), "has crashed", info)
+
+
+def _guest_event(guest: GuestInfo, event: str, info: FailoverInfo) -> str:
+    hosts = f"{info.owner} or {info.peer}" if info.peer else info.owner
+    text = f"the guest {guest.name} {event} on {hosts}"
+    return f"{text}: {guest.detail}" if guest.detail else text
+
+
+def unwatched_text(info: FailoverInfo) -> str | None:
+    """Say that libvirt does not answer about running guests, or return None."""
+    found = [one for one in info.guests if one.state == "unwatched"]
+    if not (found and info.state in ("starting", "running")):
+        return None
+    cause = next((one.detail for one in found if one.detail), "libvirt does not answer")
+    return f"its guests run, but are not watched, so one that crashes is not restarted: {cause}"
 
 
 def guests_text(info: FailoverInfo) -> str:
     """List the guests, as in "web, db (off)".
 
-    A guest gets no remark if it is running, starting, stopping or stopped. "off" means that the
-    guest itself was shut down on purpose, and stays off while its failover runs.
+    "off" means that the guest itself was shut down on purpose, and stays off while its failover
+    runs.
     """
-    usual = ("running", "starting", "stopping", "stopped")
-    return ", ".join(
-        name if state in usual else f"{name} ({_GUEST_TROUBLES.get(state, state)})"
-        for name, state in info.guests
-    )
+    remarks = ((one.name, _guest_remark(one)) for one in info.guests)
+    return ", ".join(f"{name} ({remark})" if remark else name for name, remark in remarks)
+
+
+def _guest_remark(guest: GuestInfo) -> str:
+    if guest.state not in ("running", "starting", "stopping", "stopped"):
+        remark = _GUEST_TROUBLES.get(guest.state, guest.state)
+    elif guest.crashes:
+        crashes = "a crash" if guest.crashes == 1 else f"{guest.crashes} crashes"
+        remark = f"restarted after {crashes}"
+    else:
+        return ""
+    return f"{remark}: {guest.detail}" if guest.detail and guest.state != "unwatched" else remark
 
 
 def state_text(info: FailoverInfo) -> str:
@@ -180,6 +216,8 @@ def summary(info: FailoverInfo) -> str:
         why = f"a move has failed: {info.failed_move}"
     elif info.cause == "command":
         why = _command_text(info)
+    elif info.cause == "service_failed" and info.state == "running":
+        why = ""  # The failure has expired, or an administrator has dealt with it.
     return f"{state_text(info)} ({why})" if why else state_text(info)
 
 

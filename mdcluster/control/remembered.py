@@ -9,6 +9,7 @@ class FailedStartInfo(NamedTuple):
     node: str
     detail: str
     cures: tuple[Cure, ...] = ()
+    guests: tuple[str, ...] = ()  # those that did not start, although the other services did
 
 
 class FailedFenceInfo(NamedTuple):
@@ -19,7 +20,8 @@ class FailedFenceInfo(NamedTuple):
 
 
 def start_text(info: FailedStartInfo) -> str:
-    return f"on {info.node}: {info.detail}{_advice(info.cures)}"
+    guests = f" ({', '.join(info.guests)})" if info.guests else ""
+    return f"on {info.node}{guests}: {info.detail}{_advice(info.cures)}"
 
 
 def fence_text(info: FailedFenceInfo) -> str:

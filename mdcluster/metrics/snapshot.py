@@ -37,7 +37,8 @@ HELP = {
     "failover_down": "Whether the services of the failover should run, and do not.",
     "failover_failures": "Recent failures that count towards giving up.",
     "guest_info": "The state of a failover's guest, and the failover's owner.",
-    "guest_down": "Whether the guest has crashed, is paused after an I/O error, or cannot start.",
+    "guest_down": "Whether the guest should execute, and does not.",
+    "guest_crashes": "Recent crashes after which the guest was restarted.",
     "array_health": "0 healthy, 1 degraded, 2 blocked, as in mdcadm --detail.",
     "array_problem": "1 for each cause that keeps the array from being healthy.",
     "array_running_nodes": "Nodes that run the array and answer.",
@@ -146,6 +147,7 @@ def _failover_samples(status: ClusterStatus) -> Samples:
             labels = name | {"guest": guest.name}
             yield "guest_info", labels | {"state": guest.state, "owner": info.owner}, 1
             yield "guest_down", labels, guest in troubled
+            yield "guest_crashes", labels, guest.crashes
 
 
 def _member_samples(counters: Iterable[MemberCounters], names: Mapping[str, str]) -> Samples:

@@ -6,6 +6,7 @@ from mdcluster.control.remembered import FailedFenceInfo, FailedStartInfo
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Cure, mdcadm
 from mdcluster.core.model.failover import Failover
+from mdcluster.core.rules.failover.guests import failed_guests
 from mdcluster.core.rules.failover.remembered import has_failed_fence
 
 
@@ -15,7 +16,9 @@ def clearing_cure(node: str) -> Cure:
 
 def failed_starts(failover: Failover) -> tuple[FailedStartInfo, ...]:
     return tuple(
-        FailedStartInfo(one.node, one.detail, (clearing_cure(one.node),))
+        FailedStartInfo(
+            one.node, one.detail, (clearing_cure(one.node),), failed_guests(failover, one)
+        )
         for one in failover.failed_starts
     )
 

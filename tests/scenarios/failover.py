@@ -11,13 +11,18 @@ from mdcluster.core.model.changes import (
     SetFailover,
     SetFailoverMode,
 )
-from mdcluster.core.rules.failover.guests import guest_states
+from mdcluster.core.rules.failover.guests import failed_guests, guest_notes
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.writer.reservations import standby_members, users_of
 from tests.scenarios.script import ScenarioError
 from tests.support import guest_host
 
 POLL_MS = 50
+
+
+def _guest_text(note):
+    crashes = f" after crash {note.crashes}" if note.crashes else ""
+    return f"{note.name} {note.substate or note.state}{crashes}"
 
 
 class FailoverCommands:
@@ -60,6 +65,16 @@ class FailoverCommands:
     def do_guest(self, name, guest, state):
         """`guest b web off`: the guest on that host gets into this state by itself."""
         self._host(name).agent.guests.states[guest] = model.GuestState(state)
+
+    def do_crash_guest(self, name, guest):
+        self._host(name).agent.guests.crash(guest)
+
+    def do_unstartable(self, name, *guests):
+        """`unstartable b db`: from now on, exactly these guests cannot start on that host."""
+        self._host(name).agent.guests.unstartable = {*guests}
+
+    def do_ssh(self, name, word):
+        self._host(name).agent.guests.has_ssh = word == "on"
 
     def do_libvirt(self, name, how, guest=""):
         """`libvirt a refuses|loses-reply|hangs-copying|hangs-arrived|hangs-gone GUEST`, or
@@ -111,7 +126,7 @@ class FailoverCommands:
                 group.former_services and "changing",
                 (migration := group.migration) and f"{migration.phase} with {migration.peer.node}",
                 group.failed_change and f"undone: {group.failed_change}",
-                ", ".join(f"{name} {state}" for name, state in guest_states(group).items()),
+                ", ".join(map(_guest_text, guest_notes(group).values())),
                 group.definitions and f"definitions {group.definitions}",
             )
             self._print(f"{group.key}: {'; '.join(filter(None, facts))}")
@@ -121,7 +136,8 @@ class FailoverCommands:
         cluster = self.world.newest("cluster").state
         for group in cluster.failovers:
             for one in group.failed_starts:
-                self._print(f"{group.key} did not start on {one.node}: {one.detail}")
+                subject = ", ".join(failed_guests(group, one)) or group.key
+                self._print(f"{subject} did not start on {one.node}: {one.detail}")
         for one in cluster.failed_fences:
             self._print(f"{one.node} was not fenced by {one.provider}: {one.detail}")
 

@@ -166,7 +166,8 @@ class Failovers:
         for group in self.groups:
             if group.ownership and group.ownership.stage is Stage.RUNNING:
                 owner = self.cluster.voter(group.ownership.owner.node)
-                if owner and (group.key, owner.name) in listed:
+                whole = {one.node for one in group.failed_starts if not one.guest_bits}
+                if owner and owner.name in whole:
                     self.world.check.fail(f"(13) a failed start outlasts a success: {group}")
 
     def _may_be_writable(self):

@@ -7,7 +7,7 @@ from random import Random
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import MoveFailover, SetDrained, SetFailover
 from mdcluster.core.model.failover import GuestState, Phase
-from mdcluster.core.rules.failover.guests import guests_off
+from mdcluster.core.rules.failover.guests import failed_guests, guest_notes, guests_off
 from tests.sim.failover import COMMANDS, FAULTS, HINDRANCES, Failovers
 from tests.sim.faults import SECOND_US
 from tests.sim.swarm import random_config
@@ -28,9 +28,11 @@ STRIKES = (
     "interfere",
 )
 ACTIONS = ("switch_guest", "refuse_guest", "lose_reply", "move_cold", "drain_cold")
+GUEST_FAULTS = ("fail_guest_start", "crash_guest")
 MINIMUM_COUNTS = {f"strikes, {step}": 0.001 for step in STEPS}
 MINIMUM_COUNTS |= {"guests, resumed": 0.1, "guests, shut down": 0.02, "guests, reply lost": 0.004}
 MINIMUM_COUNTS |= {"migrations, over": 0.15, "migrations, split": 0.01}
+MINIMUM_COUNTS |= {"guests, failed starts": 0.005, "guests, crashed": 0.005}
 
 
 class Migrations(Failovers):
@@ -40,6 +42,7 @@ class Migrations(Failovers):
         self._strikes = strikes
         self._off = set()  # the guests that were shut down on purpose, as the cluster knows
         self._phases = {}
+        self._failed_guests = set()  # each pair is a guest and a node
         self._counts = run.world.event_counts
         super().__init__(actions, run)
         self._keep_moving()
@@ -77,6 +80,9 @@ class Migrations(Failovers):
     def _follow_groups(self):
         listed = {name for group in self.groups for name in group.config.services.guests}
         self._off &= listed
+        failed = {pair for group in self.groups for pair in _failed_guest_starts(group)}
+        self._counts["guests, failed starts"] += len(failed - self._failed_guests)
+        self._failed_guests = failed
         for group in self.groups:
             self._off |= {x for x in guests_off(group) if not self._runs_anywhere(x)}
             phase = group.migration and group.migration.phase
@@ -103,6 +109,11 @@ class Migrations(Failovers):
             running = {x for agent in self.agents.values() for x in agent.guests.executing()}
             if group.migration or wanted != running & {*group.config.services.guests}:
                 reasons.append(f"(13) the guests do not run as recorded: {running} in {group}")
+            if any(one.substate or one.has_failed_to_start for one in guest_notes(group).values()):
+                reasons.append(f"(13) a guest's trouble outlasts its start: {group}")
+            for host, agent in self.agents.items():
+                if {(x, host.name) for x in agent.guests.executing()} & _failed_guest_starts(group):
+                    reasons.append(f"(13) a guest's failed start outlasts its success: {group}")
         return reasons
 
     # --- the administrator ----------------------------------------------------------------
@@ -167,6 +178,21 @@ class Migrations(Failovers):
     def lose_reply(self):
         self._hinder_guest("loses_reply")
 
+    def fail_guest_start(self):
+        """For a while, one guest cannot start on a host, to which its group is asked to move."""
+        group, host = self.rng.choice(self.groups), self.rng.choice(self.world.hosts)
+        if names := group.config.services.guests:
+            guests = self.agents[host].guests
+            guests.unstartable = {self.rng.choice(names)}
+            self.world.after_us(4 * SECOND_US, setattr, guests, "unstartable", set())
+            self._submit(MoveFailover(group.key, host.name, True))
+
+    def crash_guest(self):
+        guests = self.agents[self._any_host()].guests
+        if running := sorted(guests.executing()):
+            guests.crash(self.rng.choice(running))
+            self._counts["guests, crashed"] += 1
+
     # --- faults at a step -----------------------------------------------------------------
 
     def _maybe_strike(self, step):
@@ -219,6 +245,10 @@ class Migrations(Failovers):
             self.rng.choice(commands)()
 
 
+def _failed_guest_starts(group):
+    return {(name, one.node) for one in group.failed_starts for name in failed_guests(group, one)}
+
+
 def guest_config(seed):
     """Return the run of a seed with failovers if it has guests, or else None."""
     if (rng := Random(f"guests {seed}")).random() >= GUESTS_SHARE:
@@ -226,6 +256,7 @@ def guest_config(seed):
     actions = ("move", *rng.sample(COMMANDS, rng.randrange(3)))
     actions += (*rng.sample(ACTIONS, rng.randint(1, 3)), *rng.sample(FAULTS, rng.randrange(2)))
     actions += (*rng.sample(HINDRANCES, rng.randrange(2)),)
+    actions += (*Random(f"guest faults {seed}").sample(GUEST_FAULTS, seed % 3),)
     config = random_config(seed)
     config.script = partial(Migrations, actions, rng.sample(STRIKES, rng.randint(1, 4)))
     config.arrays = rng.choice((1, 2))

@@ -9,6 +9,7 @@ from mdcluster.core.local import services
 from mdcluster.core.model.failover import Duty
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
+from mdcluster.core.rules.failover import remembered
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.writer.failover.failed_starts import FailedStarts
 from mdcluster.core.writer.failover.reconciler import FailoverReconciler
@@ -62,6 +63,11 @@ PLANTED_FAILOVER = {
     ),
     "a_migration_starts_a_guest_that_is_off": PlantedBug(
         ((services, "guests_off", lambda _: ()),), with_guests("switch_guest"), "which is off"
+    ),
+    "failed_guest_start_outlasts_a_success": PlantedBug(
+        ((remembered, "without_failed_guests", lambda group, *_: group),),
+        with_guests("fail_guest_start"),
+        "outlasts its success",
     ),
     "fault_moves_nothing": PlantedBug(
         ((policy, "moves_for_fault", lambda *_: False),),

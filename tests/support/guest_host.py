@@ -4,9 +4,10 @@ A migration takes three steps: the copy arrives paused, the source's QEMU ends, 
 resumes the copy. If the target's last reply is lost, the source's QEMU goes on instead.
 """
 
+from collections import Counter
 from dataclasses import dataclass
 
-from mdcluster.core.model.failover import Duty, GuestState, GuestStatus
+from mdcluster.core.model.failover import Duty, GuestState, GuestStatus, GuestSubstate
 
 COPYING, ARRIVED, GONE = "copying", "arrived", "gone"
 
@@ -30,9 +31,25 @@ class GuestHost:
         self.refuses, self.loses_reply = set(), set()  # guests
         self.hangs = ("", "")  # a guest, and the step in which its migration stays
         self.has_ssh = True
+        self.unstartable = set()
+        self.crashes, self.restarting = Counter(), set()
+        self.unresumed = ""  # the guest that has last left, if it could not be resumed
 
     def statuses(self, names):
-        return tuple(GuestStatus(name, self.states[name]) for name in names if name in self.states)
+        return tuple(self._status(x) for x in names if x in self.states or x == self.unresumed)
+
+    def _status(self, name):
+        if name not in self.states:
+            return GuestStatus(name, GuestState.UNSTARTED, "", GuestSubstate.UNRESUMED)
+        substate = GuestSubstate.RESTARTING if name in self.restarting else None
+        has_failed = self.states[name] is GuestState.UNSTARTED and not substate
+        detail = "QEMU has exited" if has_failed else ""
+        return GuestStatus(name, self.states[name], detail, substate, self.crashes[name])
+
+    def crash(self, name):
+        self.states[name] = GuestState.UNSTARTED
+        self.crashes[name] += 1
+        self.restarting.add(name)
 
     def executing(self):
         paused = {one.guest for one in self.transfers.values() if one.step == ARRIVED}
@@ -45,6 +62,10 @@ class GuestHost:
         self.transfers = {key: x for key, x in self.transfers.items() if x.guest not in names}
         self.arrivals -= names
         self.admitted -= names
+        self.restarting -= names
+        self.unresumed = "" if self.unresumed in names else self.unresumed
+        for name in names:
+            del self.crashes[name]
 
     def work(self, order, peers, *, is_new):
         """Take one step. Once the order's duty is taken up or done, return its error or ''."""
@@ -66,8 +87,13 @@ class GuestHost:
             self.log.append((COPYING, running[0]))
             return None
         for name in names if order.duty is Duty.ALONE else ():
-            if name not in self.states:
-                self.start(name, is_off=name in order.off)
+            if name not in self.states and name in order.off:
+                self.start(name, is_off=True)
+            elif self.states.get(name, GuestState.UNSTARTED) is GuestState.UNSTARTED:
+                self.restarting.discard(name)
+                self.states[name] = GuestState.UNSTARTED
+                if name not in self.unstartable:
+                    self.start(name)
         return ""
 
     def kill_arrivals(self, names):
@@ -89,6 +115,7 @@ class GuestHost:
         is_reached = self.has_ssh and peer.has_ssh
         if transfer.step == GONE:
             if not (is_reached and duty is not Duty.ALONE and name in peer.arrivals):
+                self.unresumed = name
                 return f"{name} could not be resumed"
             peer.resume(name)
             self.log.append(("resumed", name))
@@ -106,8 +133,8 @@ class GuestHost:
             self.log.append(("reply lost", name))
             return self.after_lost_reply(name, peer)
         else:
-            del self.states[name]
-            transfer.step = GONE
+            del self.states[name], self.crashes[name]
+            self.unresumed, transfer.step = "", GONE
         self.log.append((transfer.step, name))
         return None
 

@@ -1,12 +1,14 @@
 """The largest cluster entry that the limits allow, with texts that compress badly."""
 
 import random
+from dataclasses import replace
 
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.cluster import ClusterState, Entry, FailedFence, Tombstone, Voter
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.hazards import FenceHazard, VoterHazards
 from mdcluster.core.model.ids import ARRAYS_MAX, CLUSTER_KEY
+from mdcluster.core.rules.failover.guests import DETAILED_NOTES_MAX
 from mdcluster.core.rules.failover.remembered import with_failed_start
 from tests.support.largest_array import INCARNATIONS, RECENT, VERSION, uuid
 
@@ -28,6 +30,11 @@ def _group(rng, is_changing):
 
     troubles = [state for state in model.GuestState if state is not model.GuestState.RUNNING]
 
+    def note(index):
+        detail = text(model.DETAIL_BYTES_MAX) if index < DETAILED_NOTES_MAX else ""
+        substate = rng.choice([*model.GuestSubstate])
+        return model.GuestNote(index, rng.choice(troubles), substate, 3, detail)
+
     ownership = model.Ownership(INCARNATIONS[0], (1 << 31,) * count, model.Stage.RELEASING, 999)
     group = model.Failover(
         model.FailoverConfig(services()),
@@ -47,7 +54,7 @@ def _group(rng, is_changing):
         readonly=tuple(range(count)),
         former_services=services() if is_changing else None,
         failed_change="" if is_changing else text(model.DETAIL_BYTES_MAX),
-        guests=tuple(model.GuestNote(n, rng.choice(troubles)) for n in range(model.GUESTS_MAX)),
+        guests=tuple(map(note, range(model.GUESTS_MAX))),
         definitions=text(64),
         migration=model.Migration(INCARNATIONS[1], model.Phase.PREPARING, ownership),
         turn=1 << 31,
@@ -55,7 +62,8 @@ def _group(rng, is_changing):
     )
     for _ in INCARNATIONS:
         group = with_failed_start(group, text(len(NAME) + 1)[1:], text(model.DETAIL_BYTES_MAX))
-    return group
+    starts = (replace(x, guest_bits=rng.getrandbits(model.GUESTS_MAX)) for x in group.failed_starts)
+    return replace(group, failed_starts=tuple(starts))
 
 
 def cluster_entry():

@@ -56,7 +56,7 @@ def _refusal(status: ClusterStatus, guest: str, node: str) -> Refusal | None:
     if node == status.node:
         return Refusal(Code.CONFLICT, f"{node} is this node", "run the command on the guest's host")
     for failover in status.failovers:
-        if guest in dict(failover.guests):
+        if any(one.name == guest for one in failover.guests):
             cure = Hint("run ", mdcadm("--failover-move", failover.name, node))
             return Refusal(Code.CONFLICT, f"the failover of {failover.name} manages {guest}", cure)
     return None

@@ -29,7 +29,7 @@ from mdcluster.control.arrays import (
     eta_of_all_syncs_s,
 )
 from mdcluster.control.event_kinds import format_fields
-from mdcluster.control.failover import guests_text, summary, troubled_guests
+from mdcluster.control.failover import guests_text, summary, troubled_guests, unwatched_text
 from mdcluster.control.forecast import ForecastState
 from mdcluster.control.forecast import summary as forecast_summary
 from mdcluster.control.protocol import EventLine
@@ -341,7 +341,9 @@ def _failover_lines(array: MdstatArray, status: ClusterStatus | None) -> Iterato
             colour = "" if info.state == "running" and not info.has_fault else "yellow"
             yield Text(f"    failover: {one_line(summary(info))}", colour)
             if info.guests:
-                colour = "yellow" if troubled_guests(info) else ""
+                has_crashes = any(one.crashes for one in info.guests)
+                is_notable = troubled_guests(info) or unwatched_text(info) or has_crashes
+                colour = "yellow" if is_notable else ""
                 yield Text(f"    guests: {one_line(guests_text(info))}", colour)
 
 

@@ -38,7 +38,7 @@ MAILED_EVENTS: Final = (
     *("Fail", "FailSpare", "DegradedArray", "SparesMissing", "TestMessage"),
     *("NodeLost", "NoWriter", "Waiting", "DaemonLost", "Forked", "Blocked"),
     *("Unhealthy", "SlowMember", "FailoverMoved", "FailoverFailed", "FailoverStuck"),
-    "GuestDown",
+    *("GuestDown", "GuestCrashed"),
 )
 _CRITICAL_EVENTS: Final = (
     *("Fail", "FailSpare", "DegradedArray", "DeviceDisappeared"),
@@ -47,7 +47,7 @@ _CRITICAL_EVENTS: Final = (
 )
 _WARNING_EVENTS: Final = (
     *("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember"),
-    "FailoverMoved",
+    *("FailoverMoved", "GuestCrashed"),
 )
 _INTENDED_WAIT_CAUSES: Final = ("paused", "readonly", "clone", "maintenance", "unfinished")
 """Causes of waits that an administrator has requested. They raise no `Waiting` alert."""

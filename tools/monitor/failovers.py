@@ -6,11 +6,13 @@ from typing import Final
 from mdcluster.control.failover import (
     FAULT_TEXTS,
     FailoverInfo,
+    crash_text,
     guest_text,
     is_outage,
     state_text,
     summary,
     troubled_guests,
+    unwatched_text,
 )
 
 _STUCK_ALERT_MS: Final = 10_000
@@ -22,7 +24,8 @@ class FailoverAlerts:
         self._running_epochs: dict[str, int] = {}
         self._since_ms: dict[tuple[str, str], int] = {}  # by event and failover
         self._reported: set[tuple[str, str]] = set()
-        self._reported_guests: set[tuple[str, str]] = set()  # by failover and guest
+        self._reported_guests: set[tuple[str, str, str]] = set()  # by failover, guest and state
+        self._crashes: dict[tuple[str, str], int] = {}  # by failover and guest
 
     def on_poll(
         self, infos: Iterable[FailoverInfo], now_ms: int, *, first: bool
@@ -32,9 +35,8 @@ class FailoverAlerts:
         `first` says that this is the first poll, which reports no moves because they may be long
         past.
         """
-        faults, guests = {}, dict[tuple[str, str], str]()
+        faults, infos = {}, tuple(infos)
         for info in infos:
-            guests |= {(info.name, x.name): guest_text(x, info) for x in troubled_guests(info)}
             if info.state == "running" and info.epoch != self._running_epochs.get(info.name):
                 self._running_epochs[info.name] = info.epoch
                 if info.cause in FAULT_TEXTS and not first:
@@ -45,9 +47,9 @@ class FailoverAlerts:
                 faults["FailoverStuck", info.name] = f"{state_text(info)}: {info.problem}"
             elif is_outage(info):
                 faults["FailoverStuck", info.name] = summary(info)
-        for name, guest in sorted(guests.keys() - self._reported_guests):
-            yield "GuestDown", name, f"{guests[name, guest]}; see mdcadm --why"
-        self._reported_guests = {*guests}
+            elif text := unwatched_text(info):
+                faults["FailoverStuck", info.name] = f"{state_text(info)}: {text}"
+        yield from self._guest_alerts(infos)
         self._since_ms = {key: self._since_ms.get(key, now_ms) for key in faults}
         self._reported &= faults.keys()
         for event, name in sorted(faults.keys() - self._reported):
@@ -55,3 +57,19 @@ class FailoverAlerts:
             if (first and not self._polls_again) or lasts or event == "FailoverFailed":
                 self._reported.add((event, name))
                 yield event, name, f"{faults[event, name]}; see mdcadm --why"
+
+    def _guest_alerts(self, infos: Iterable[FailoverInfo]) -> Iterator[tuple[str, str, str]]:
+        crashes, down = {}, set()
+        for info in infos:
+            for guest in info.guests:
+                crashes[info.name, guest.name] = guest.crashes
+                if guest.crashes > self._crashes.get((info.name, guest.name), 0):
+                    text = f"{crash_text(guest, info)}; see mdcadm --history {info.name}"
+                    yield "GuestCrashed", info.name, text
+            for guest in troubled_guests(info):
+                if guest.state == "restarting" and not info.migration:
+                    continue  # Its restart is under way.
+                down.add(key := (info.name, guest.name, guest.state))
+                if key not in self._reported_guests:
+                    yield "GuestDown", info.name, f"{guest_text(guest, info)}; see mdcadm --why"
+        self._crashes, self._reported_guests = crashes, down

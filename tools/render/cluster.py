@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from mdcluster.control import forecast
-from mdcluster.control.failover import summary
+from mdcluster.control.failover import guests_text, summary
 from mdcluster.control.remembered import fence_text, start_text
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.core.model.cures import steps_to_raise_level
@@ -32,6 +32,7 @@ def cluster_text(status: ClusterStatus, output: Output) -> str:
     lines += ["", *_node_table(status, output)]
     notes = {
         "Failovers": [f"{info.name}: {summary(info)}" for info in status.failovers],
+        "Guests": [f"{info.name}: {guests_text(info)}" for info in status.failovers if info.guests],
         "Failed starts": [
             f"{info.name} {start_text(one)}"
             for info in status.failovers

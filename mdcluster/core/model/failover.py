@@ -140,7 +140,7 @@ class Stage(StrEnum):
 class Cause(StrEnum):
     """Why a failover last left its owner, or is leaving it."""
 
-    CONFIGURED = "configured"  # it has not left one yet
+    CONFIGURED = "configured"  # it has not left one yet, or has long been back on it
     COMMAND = "command"
     DRAINED = "drained"
     SHUTDOWN = "shutdown"
@@ -167,6 +167,8 @@ class Ownership:
 class Failure:
     node: str
     detail: str
+    # In a failed start, the guests that did not start: bit N stands for `guest_names(failover)[N]`.
+    guest_bits: int = added(0, since=10)
 
 
 class GuestState(StrEnum):
@@ -177,10 +179,26 @@ class GuestState(StrEnum):
     UNSTARTED = "unstarted"  # The owner cannot start it.
 
 
+class GuestSubstate(StrEnum):
+    """What reports say in place of a guest's `GuestState`. Only that state decides what is done."""
+
+    # These refine `RUNNING`.
+    PAUSED = "paused"
+    ASLEEP = "asleep"  # It has suspended itself to RAM.
+    UNWATCHED = "unwatched"  # libvirt does not answer, but the guest's QEMU is there.
+    ENDED = "ended"  # Its QEMU is gone, and libvirt does not answer, so nobody knows why.
+    # These refine `UNSTARTED`, and are no failed start.
+    RESTARTING = "restarting"  # It has crashed, and waits for its restart.
+    UNRESUMED = "unresumed"  # It has left its host in a migration, but was not resumed.
+
+
 @dataclass(frozen=True, slots=True)
 class GuestNote:
     index: int  # of `guest_names(failover)`
     state: GuestState
+    substate: GuestSubstate | None = added(None, since=10)
+    crashes: int = added(0, since=10)
+    detail: str = added("", since=10)
 
 
 class Phase(StrEnum):
@@ -228,7 +246,7 @@ class Failover:
     # The services before a change, for as long as the owner may still run any of them.
     former_services: Services | None = added(None, since=9)
     failed_change: str = added("", since=9)  # why the owner has undone the latest change
-    guests: tuple[GuestNote, ...] = added((), since=9)  # those that are not running
+    guests: tuple[GuestNote, ...] = added((), since=9)  # those that do not simply run
     # Until there is a `pool`, this digest names the definitions in the hosts' state directories.
     definitions: str = added("", since=9)
     migration: Migration | None = added(None, since=9)
@@ -316,7 +334,18 @@ class ServiceState(StrEnum):
 class GuestStatus:
     name: str
     state: GuestState
-    detail: Text = ""
+    detail: Text = ""  # the cause of its state, or else of its latest crash
+    substate: GuestSubstate | None = added(None, since=10, optional=True)
+    crashes: int = added(0, since=10, optional=True)  # the recent ones after which it is restarted
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the reporting host has the guest's memory, even if the guest is paused."""
+        return self.state in (GuestState.RUNNING, GuestState.IO_ERROR)
+
+    @property
+    def has_failed_to_start(self) -> bool:
+        return self.state is GuestState.UNSTARTED and self.substate is None
 
 
 @dataclass(frozen=True, slots=True)

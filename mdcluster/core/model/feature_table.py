@@ -40,6 +40,7 @@ class Feature(Enum):
     RECORDED_HAZARDS = 10, "The cluster entry says which voters can be paused or suspended."
     PROTECTED_CACHES = 10, "A member's record says that its write cache survives a power cut."
     UNFINISHED_WRITES = 10, "The writer role moves although a write hangs; only its array waits."
+    GUEST_REPORTS = 10, "The cluster entry has each guest's pauses, crashes and failed starts."
     # It cannot read a quorum disk of format 2, and would lose the witness.
     REUSED_WITNESS_SLOTS = 10, "A full quorum disk gives out the slots that no node has used."
 

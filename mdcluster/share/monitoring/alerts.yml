@@ -143,3 +143,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The guest {{ $labels.guest }} does not run; see mdcadm --why"
+      - alert: MdclusterGuestCrashed
+        expr: max by (job, array, guest) (mdcluster_guest_crashes) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The guest {{ $labels.guest }} has crashed, and was restarted; see mdcadm --history"

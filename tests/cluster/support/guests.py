@@ -78,7 +78,8 @@ class Hypervisors(Cluster):
         return self.live_daemons[-1].status().failovers[0]
 
     def until_states(self, **states):
-        self.until(lambda: dict(self.group().guests) == states, f"the guests are {states}")
+        shown = lambda: {one.name: one.state for one in self.group().guests}  # noqa: E731
+        self.until(lambda: shown() == states, f"the guests are {states}")
 
     def running(self):
         """Return the node of each guest that has a process."""

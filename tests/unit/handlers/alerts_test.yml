@@ -229,3 +229,12 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MdclusterGuestDown"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: mdcluster_guest_crashes{job="mdcluster",array="pool",guest="web"}
+        values: 0+0x10 1+0x10
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: '{alertname="MdclusterGuestCrashed"}', value: 1}]

@@ -5,7 +5,7 @@ its start has failed. The node's `Condition` adds what only that node can know.
 """
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 
 from mdcluster.core.model.array import ArrayState
@@ -88,4 +88,7 @@ def fitness(
     has_storage = all(reaches_copy(state, condition.unreached) for state in states)
     if not (has_storage and (may_take or may_keep)):
         return Fitness.UNABLE
+    if may_keep:  # One guest that cannot start is no reason to cut the power of those that run.
+        starts = tuple(one for one in failover.failed_starts if not one.guest_bits)
+        failover = replace(failover, failed_starts=starts)
     return Fitness.DOUBTFUL if has_doubts(failover, node, condition) else Fitness.FIT

@@ -4,37 +4,101 @@ Only the owner sees the guests, so the writer copies both from the owner's statu
 takes the guests from the guest area, and learns from the record which of them stay off.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable
 from dataclasses import replace
+from typing import Final
 
-from mdcluster.core.model.failover import Failover, GuestNote, GuestState, ServiceStatus
+from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.failover import (
+    GUESTS_MAX,
+    Failover,
+    Failure,
+    GuestNote,
+    GuestState,
+    GuestStatus,
+    ServiceStatus,
+)
+from mdcluster.core.model.feature_table import Feature
+
+DETAILED_NOTES_MAX: Final = 3
+"""A failover keeps the causes of only this many guests' states, so that the cluster entry stays
+small. The agent's log has the others."""
 
 
 def guest_names(failover: Failover) -> tuple[str, ...]:
     return failover.config.services.guests if failover.pool is None else failover.pool
 
 
-def guest_states(failover: Failover) -> dict[str, GuestState]:
-    """Return the recorded state of each guest that is not running."""
-    return {guest_names(failover)[note.index]: note.state for note in failover.guests}
+def guest_notes(failover: Failover) -> dict[str, GuestStatus]:
+    """Return the record of each guest that does not simply run, by its name."""
+    names = guest_names(failover)
+    notes = (
+        GuestStatus(names[x.index], x.state, x.detail, x.substate, x.crashes)
+        for x in failover.guests
+    )
+    return {one.name: one for one in notes}
 
 
 def guests_off(failover: Failover) -> tuple[str, ...]:
-    return tuple(name for name, state in guest_states(failover).items() if state is GuestState.OFF)
+    return tuple(name for name, x in guest_notes(failover).items() if x.state is GuestState.OFF)
 
 
-def with_guest_states(failover: Failover, states: Mapping[str, GuestState]) -> Failover:
-    """Return the failover with `states` as the record of its guests.
+def with_guest_notes(failover: Failover, statuses: Iterable[GuestStatus]) -> Failover:
+    """Return the failover with `statuses` as the record of its guests. Of two with the same name,
+    the later one counts.
 
-    A guest that `states` lacks counts as running. A name that is not one of its guests is
+    A guest that `statuses` lacks counts as running. A name that is not one of its guests is
     ignored.
     """
-    notes = tuple(
-        GuestNote(index, states[name])
-        for index, name in enumerate(guest_names(failover))
-        if states.get(name, GuestState.RUNNING) is not GuestState.RUNNING
-    )
-    return replace(failover, guests=notes)
+    by_name, notes = {one.name: one for one in statuses}, list[GuestNote]()
+    for index, name in enumerate(guest_names(failover)):
+        one = by_name.get(name)
+        if one and (one.state is not GuestState.RUNNING or one.substate or one.crashes):
+            has_room = sum(bool(note.detail) for note in notes) < DETAILED_NOTES_MAX
+            detail = one.detail if has_room else ""
+            notes.append(GuestNote(index, one.state, one.substate, one.crashes, detail))
+    return replace(failover, guests=tuple(notes))
+
+
+def storable(status: ServiceStatus, cluster: ClusterState) -> ServiceStatus:
+    """Return the status without the remarks on its guests that an older node could not read."""
+    if cluster.supports(Feature.GUEST_REPORTS):
+        return status
+    return replace(status, guests=tuple(GuestStatus(x.name, x.state) for x in status.guests))
+
+
+def failed_guests(failover: Failover, start: Failure) -> tuple[str, ...]:
+    """Return the guests that one of the failover's failed starts is about."""
+    names = enumerate(guest_names(failover))
+    return tuple(name for index, name in names if start.guest_bits >> index & 1)
+
+
+def guests_failure(failover: Failover, node: str, names: Collection[str]) -> Failure | None:
+    """Return the failed start of those of `names` that are the failover's guests, or None if there
+    are none. Its detail has no cause."""
+    listed = enumerate(guest_names(failover)[:GUESTS_MAX])
+    if not (found := {index: name for index, name in listed if name in names}):
+        return None
+    subject = "a guest" if len(found) == 1 else f"{len(found)} guests"
+    detail = f"{subject} did not start; see its log"
+    return Failure(node, detail, sum(1 << index for index in found))
+
+
+def renumbered(before: Failover, after: Failover) -> Failover:
+    """Return `after`, whose list of guests may differ, with what `before` records of each guest
+    that is still in that list."""
+    if guest_names(before) == guest_names(after):
+        return after
+    starts = []
+    for start in before.failed_starts:
+        names = failed_guests(before, start)
+        if kept := guests_failure(after, start.node, names):
+            is_whole = kept.guest_bits.bit_count() == len(names)
+            starts.append(replace(kept, detail=start.detail) if is_whole else kept)
+        elif not names:
+            starts.append(start)
+    after = replace(after, failed_starts=tuple(starts))
+    return with_guest_notes(after, guest_notes(before).values())
 
 
 def has_guests(failover: Failover) -> bool:
@@ -49,7 +113,7 @@ def with_origin(failover: Failover, definitions: str, importer: str = "") -> Fai
     An empty value keeps the old one. Both are forgotten once the guest area has the guests.
     """
     if not has_guests(failover):
-        return replace(failover, definitions="", importer="", pool=None, guests=())
+        return renumbered(failover, replace(failover, definitions="", importer="", pool=None))
     if failover.pool is not None:
         return replace(failover, definitions="", importer="")
     definitions, importer = definitions or failover.definitions, importer or failover.importer
@@ -69,13 +133,14 @@ def with_reported_guests(failover: Failover, status: ServiceStatus) -> Failover:
 
     A guest that the status does not list keeps its recorded state.
     """
-    states = guest_states(failover) | {one.name: one.state for one in status.guests}
     if status.pool is not None:
-        failover = replace(failover, pool=status.pool)
-    return with_origin(with_guest_states(failover, states), status.definitions)
+        failover = renumbered(failover, replace(failover, pool=status.pool))
+    failover = with_guest_notes(failover, (*guest_notes(failover).values(), *status.guests))
+    return with_origin(failover, status.definitions)
 
 
 def without_guest_failures(failover: Failover) -> Failover:
-    """Return the failover with its guests' crashes, I/O errors and failed starts forgotten, since
-    the next owner tries each guest afresh. A guest that was shut down stays recorded as off."""
-    return with_guest_states(failover, dict.fromkeys(guests_off(failover), GuestState.OFF))
+    """Return the failover without the notes of its guests' troubles, since the next owner tries
+    each guest afresh. A guest that was shut down stays recorded as off."""
+    off = (GuestStatus(name, GuestState.OFF) for name in guests_off(failover))
+    return with_guest_notes(failover, off)

@@ -22,7 +22,7 @@ from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.rules.failover import nesting
-from mdcluster.core.rules.failover.guests import guest_states, with_guest_states, with_origin
+from mdcluster.core.rules.failover.guests import has_guests, renumbered, with_origin
 from mdcluster.core.timing import Timing
 
 Arrays = Mapping[ArrayId, ArrayState]
@@ -320,7 +320,8 @@ def _live_change_refusal(cluster: ClusterState, failover: Failover, name: str) -
     is_wanted = failover.mode in (Mode.AUTOMATIC, Mode.SUSPENDED)
     if failover.ownership.stage is not Stage.RUNNING or not is_wanted:
         cause = f"the services of {name} cannot change while they are starting or stopping"
-        return Refusal(Code.CONFLICT, cause, Hint("wait for that, or ", stop_first))
+        hint = "wait for that" if has_guests(failover) else Hint("wait for that, or ", stop_first)
+        return Refusal(Code.CONFLICT, cause, hint)
     if failover.migration:
         return Refusal(Code.BUSY, f"{name} is being migrated", "try again afterwards")
     if failover.former_services:
@@ -355,9 +356,7 @@ def with_config(failover: Failover, config: FailoverConfig) -> Failover:
     """
     arrays = config.services.arrays
     readonly = tuple(at for at, array in enumerate(arrays) if is_readonly(failover, array))
-    return with_guest_states(
-        replace(failover, config=config, readonly=readonly), guest_states(failover)
-    )
+    return renumbered(failover, replace(failover, config=config, readonly=readonly))
 
 
 def _reconfigured(old: Failover, new: Failover, owner: str) -> Failover:
@@ -451,11 +450,16 @@ def command_refusal(
         return None
     cause = f"{state.name} is managed by its failover"
     is_managed = failover.ownership is not None or failover.mode is Mode.AUTOMATIC
+    has_live_guests = has_guests(failover) and failover.ownership is not None
+    consequence = "; that shuts down its guests" if has_live_guests else ""
     match change:
         case changes.StartArray(sync_only=True):
             return None
         case changes.StopArray(node=str()) if state.sync_only:
             return None
+        case changes.StartArray() if failover.ownership is not None:
+            move = mdcadm("--failover-move", state.name, NODE)
+            return Refusal(Code.CONFLICT, cause, Hint("to move it with its services, run ", move))
         case (
             changes.SetExclusive(on=False)
             | changes.StartArray(migrate=True)
@@ -463,16 +467,15 @@ def command_refusal(
             | changes.RenameArray()
             | changes.ForgetArray()
         ):
-            return Refusal(Code.CONFLICT, cause, run_first("--failover-remove", state.name))
+            hint = Hint(run_first("--failover-remove", state.name), consequence)
+            return Refusal(Code.CONFLICT, cause, hint)
         case changes.SetReadonly(on=False) if not state.active and is_readonly(
             failover, state.uuid
         ):
             cure = mdcadm("--failover-stop", state.name).then("--failover-resume", state.name)
             return Refusal(Code.CONFLICT, cause, Hint("to start it writable, run ", cure))
-        case changes.StartArray() if failover.ownership is not None:
-            move = mdcadm("--failover-move", state.name, NODE)
-            return Refusal(Code.CONFLICT, cause, Hint("to move it with its services, run ", move))
         case changes.StartArray() | changes.StopArray() | changes.AdoptArray() if is_managed:
-            hint = Hint("to stop its services, run ", mdcadm("--failover-stop", state.name))
+            stop = mdcadm("--failover-stop", state.name)
+            hint = Hint("to stop its services, run ", stop, consequence)
             return Refusal(Code.CONFLICT, cause, hint)
     return None

@@ -35,6 +35,7 @@ from mdcluster.core.model.failover import (
     Duty,
     Failover,
     GuestState,
+    GuestStatus,
     Migration,
     Mode,
     Ownership,
@@ -54,7 +55,6 @@ PATIENCE: Final = 30
 """The time limit of the phases PREPARING and OPENING, each in multiples of `retry_max_ms`."""
 
 _LIVE_STAGES: Final = (Stage.STARTING, Stage.RUNNING)
-_LIVE_GUESTS: Final = (GuestState.RUNNING, GuestState.IO_ERROR)
 
 
 class Fate(Enum):
@@ -235,16 +235,19 @@ def _dropped(failover: Failover) -> Failover:
 
 def _with_reports(failover: Failover, facts: Facts) -> Failover:
     migration, status = _migration(failover), facts.owner.status
+    # Nobody starts a guest now, so a report that has one running which is off is the older report.
+    off = guests.guests_off(failover) if migration.holding else ()
     if status and guests.is_current(failover, status):
-        off = guests.guests_off(failover) if migration.holding else ()
         failover = guests.with_reported_guests(failover, status)
-        # Nobody starts a guest now, so a report that has one running is the older report.
-        states = guests.guest_states(failover) | dict.fromkeys(off, GuestState.OFF)
-        failover = guests.with_guest_states(failover, states)
-    if facts.peer.status:
-        states = {one.name: one.state for one in facts.peer.status.guests}
-        states |= dict.fromkeys(guests.guests_off(failover), GuestState.OFF)
-        failover = guests.with_guest_states(failover, guests.guest_states(failover) | states)
+    # What the peer knows of a guest that it has sent away is older than the owner's report.
+    on_owner = {one.name for one in status.guests if one.is_live} if status else set()
+    reported = facts.peer.status.guests if facts.peer.status else ()
+    notes = (
+        *guests.guest_notes(failover).values(),
+        *(one for one in reported if one.is_live or one.name not in on_owner),
+        *(GuestStatus(name, GuestState.OFF) for name in (*off, *guests.guests_off(failover))),
+    )
+    failover = guests.with_guest_notes(failover, notes)
     if status and _ownership(failover).stage is not Stage.RELEASING:
         failover = policy.with_status(failover, status)
     if status and migration.phase is Phase.SENDING and not failover.problem:
@@ -437,7 +440,7 @@ def _error(failover: Failover, status: ServiceStatus | None) -> str | None:
 
 
 def _has_guests(holder: Holder) -> bool:
-    return holder.status is not None and any(x.state in _LIVE_GUESTS for x in holder.status.guests)
+    return holder.status is not None and any(x.is_live for x in holder.status.guests)
 
 
 def _noting(failover: Failover, problem: str) -> Failover:

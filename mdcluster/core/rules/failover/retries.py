@@ -18,6 +18,7 @@ from mdcluster.core.rules.failover.lifecycle import (
     is_candidate,
     revised,
     with_config,
+    without_failures,
 )
 from mdcluster.core.timing import Timing
 
@@ -40,6 +41,16 @@ def with_failure(failover: Failover, node: str, detail: str) -> Failover:
     failures = (*failover.failures, model.Failure(node, clipped(detail)))[-model.FAILURES_MAX :]
     earlier = failover.failure_count + 1 - len(failures)
     return replace(failover, failures=failures, earlier_failures=earlier)
+
+
+def settled(failover: Failover, owner: str) -> Failover:
+    """Return the failover, which has run on `owner` for a good while, without its failures.
+
+    If it has merely restarted there, the cause goes too, since that explains nothing any more.
+    """
+    if failover.former_owner == owner:
+        failover = replace(failover, cause=Cause.CONFIGURED, former_owner="")
+    return without_failures(failover)
 
 
 def pause_ms(failover: Failover, timing: Timing) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from mdcluster.core.env import Env
-from mdcluster.core.model.failover import Cause, Failover, Stage
+from mdcluster.core.model.failover import Cause, Failover, ServiceState, ServiceStatus, Stage
 from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.rules.failover import remembered
 from mdcluster.core.writer.failover.placement import Placement
@@ -84,13 +84,39 @@ class FailedStarts:
         """
         assert failover.ownership is not None
         owner = self._env.name_of(failover.ownership.owner.node)
-        is_excused = ready.get(owner) != failover.ownership.owner or (
-            storage and storage.is_cut_off
-        )
         is_start = failover.ownership.stage is Stage.STARTING or self._is_on_probation(failover)
-        if is_excused or not is_start:
+        if self._is_excused(failover, storage, ready) or not is_start:
             return failover
         return remembered.with_failed_start(failover, owner, detail)
+
+    def after_report(
+        self,
+        failover: Failover,
+        status: ServiceStatus,
+        storage: StorageWatch | None,
+        ready: Mapping[str, Incarnation],
+    ) -> Failover:
+        """Return the failover with its owner's failed starts of single guests brought up to date.
+
+        A guest's failure counts once the other services are up. If they fail too, `after_failure`
+        records that.
+        """
+        assert failover.ownership is not None
+        owner = self._env.name_of(failover.ownership.owner.node)
+        started = {one.name for one in status.guests if one.is_live}
+        failover = remembered.without_failed_guests(failover, owner, started)
+        if status.state is not ServiceState.UP or self._is_excused(failover, storage, ready):
+            return failover
+        failed = [one for one in status.guests if one.has_failed_to_start]
+        return remembered.with_failed_guests(failover, owner, failed)
+
+    def _is_excused(
+        self, failover: Failover, storage: StorageWatch | None, ready: Mapping[str, Incarnation]
+    ) -> bool:
+        assert failover.ownership is not None
+        owner = failover.ownership.owner
+        is_ready = ready.get(self._env.name_of(owner.node)) == owner
+        return not is_ready or bool(storage and storage.is_cut_off)
 
     def _is_on_probation(self, failover: Failover) -> bool:
         since_ms, limit_ms = (

@@ -38,6 +38,7 @@ from mdcluster.core.model.failover import (
     ServiceStatus,
     Stage,
 )
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.failover import guests, nesting
@@ -167,6 +168,13 @@ class FailoverReconciler:
         sender, report = self._reports.get(node.node, (None, None))
         return report if sender == node else None
 
+    def _status_in(
+        self, report: ServiceReport | None, failover: ArrayId, epoch: int
+    ) -> ServiceStatus | None:
+        statuses = report.statuses if report else ()
+        status = next((x for x in statuses if (x.group, x.epoch) == (failover, epoch)), None)
+        return status and guests.storable(status, self._cluster)
+
     def _progress_of(self, failover: Failover) -> _Progress:
         key = failover.ownership, failover.mode, failover.target, failover.migration
         if failover.key not in self._progress or self._progress[failover.key].key != key:
@@ -261,7 +269,7 @@ class FailoverReconciler:
         if has_arrays:
             failover = policy.with_readonly(failover, self._states(failover))
         report = self._report_of(ownership.owner)
-        status = _status_in(report, failover.key, ownership.epoch)
+        status = self._status_in(report, failover.key, ownership.epoch)
         if status and guests.is_current(failover, status):
             failover = guests.with_reported_guests(failover, status)
         if report and status and status.state is ServiceState.DOWN:
@@ -307,7 +315,7 @@ class FailoverReconciler:
         node, report = ownership.owner, self._report_of(ownership.owner)
         if ownership.stage is Stage.RELEASING:
             return self._releasing(view, node, progress)
-        status = _status_in(report, view.key, ownership.epoch)
+        status = self._status_in(report, view.key, ownership.epoch)
         if report and status and status.state is ServiceState.DOWN:
             return Holder(Fate.ENDED, status, self._cause_of_stop(node, report.readiness))
         if rules.has_all_arrays(ownership, map(self._state, view.arrays)):
@@ -333,7 +341,7 @@ class FailoverReconciler:
         sender, report = self._reports.get(ownership.owner.node, (None, None))
         if sender == ownership.owner or sender not in self._detector.candidates():
             return None
-        status = _status_in(report, failover.key, ownership.epoch)
+        status = self._status_in(report, failover.key, ownership.epoch)
         return status if status and status.state is not ServiceState.DOWN else None
 
     def _release(self, failover: Failover, owner: Incarnation) -> Failover:
@@ -422,6 +430,9 @@ class FailoverReconciler:
             return replace(failover, ownership=replace(ownership, stage=Stage.RUNNING), origin="")
         if state is ServiceState.STARTING and ownership.stage is Stage.RUNNING:
             return replace(failover, ownership=replace(ownership, stage=Stage.STARTING))
+        if status and status.guests and self._cluster.supports(Feature.GUEST_REPORTS):
+            hosts = self._ready_hosts()
+            failover = self._starts.after_report(failover, status, progress.storage, hosts)
         if failover.mode is Mode.SUSPENDED:
             return failover
         if state is ServiceState.FAILED:
@@ -429,7 +440,7 @@ class FailoverReconciler:
             failover = self._starts.after_failure(failover, detail, storage, self._ready_hosts())
             return self._leave(failover, Stage.STOPPING, Cause.SERVICE_FAILED, detail)
         if state is ServiceState.UP and self._age_ms(failover) >= FAILURES_EXPIRE_MS:
-            failover = rules.without_failures(failover)
+            failover = policy.settled(failover, owner)
         return self._move_if_wanted(failover, owner, status.fault if status else "")
 
     def _move_if_wanted(self, failover: Failover, owner: str, fault: str) -> Failover:
@@ -545,11 +556,6 @@ class FailoverReconciler:
         if failure:
             failover = policy.with_failure(failover, name, failure)
         return replace(failover, cause=cause, former_owner=name)
-
-
-def _status_in(report: ServiceReport | None, failover: ArrayId, epoch: int) -> ServiceStatus | None:
-    statuses = report.statuses if report else ()
-    return next((one for one in statuses if (one.group, one.epoch) == (failover, epoch)), None)
 
 
 def _noting(failover: Failover, obstacle: str) -> Failover:
