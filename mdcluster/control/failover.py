@@ -110,6 +110,7 @@ class FailoverInfo(NamedTuple):
     guests: tuple[GuestInfo, ...] = ()
     migration: str = ""
     peer: str = ""
+    libvirt: bool = False
 
 
 def failure_count(info: FailoverInfo) -> int:

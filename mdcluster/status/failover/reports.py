@@ -110,6 +110,7 @@ def describe(failover: Failover, cluster: ClusterState, names: ArrayNames) -> Fa
         guests=guest_infos(failover),
         migration=failover.migration.phase.value if failover.migration else "",
         peer=_voter_name(cluster, failover.migration.peer.node) if failover.migration else "",
+        libvirt=failover.config.services.runs_guests,
     )
 
 
