@@ -46,7 +46,8 @@ class WitnessContents:
     registers: dict[NodeId, Register]
 
 
-CODEC = Codec([Register, WitnessSnapshot])
+# A snapshot is stored compressed. With the names of all guests, it can exceed a message's size.
+CODEC = Codec([Register, WitnessSnapshot], size_max_bytes=3 << 20)
 
 
 class Backend(Protocol):

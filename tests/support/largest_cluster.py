@@ -10,6 +10,7 @@ from mdcluster.core.model.hazards import FenceHazard, VoterHazards
 from mdcluster.core.model.ids import ARRAYS_MAX, CLUSTER_KEY
 from mdcluster.core.rules.failover.guests import DETAILED_NOTES_MAX
 from mdcluster.core.rules.failover.remembered import with_failed_start
+from mdcluster.failover.model.guests import NAME_BYTES_MAX
 from tests.support.largest_array import INCARNATIONS, RECENT, VERSION, uuid
 
 NAME = "n" * 63
@@ -22,9 +23,9 @@ def _group(rng, is_changing):
     count = model.FAILOVER_ARRAYS_MAX
 
     def services():
-        guests = tuple(text(8) for _ in range(model.GUESTS_MAX))
-        rest_bytes = model.CONFIG_BYTES_MAX - len(" ".join(guests))
-        points = (text(rest_bytes // count) for _ in range(count))
+        name_bytes = model.GUEST_ORDER_BYTES_MAX // model.GUESTS_MAX
+        guests = tuple(text(name_bytes) for _ in range(model.GUESTS_MAX))
+        points = (text(model.CONFIG_BYTES_MAX // count) for _ in range(count))
         volumes = tuple(model.Volume(uuid(rng.getrandbits(128)), x) for x in points)
         return model.Services(volumes, guests=guests)
 
@@ -59,6 +60,7 @@ def _group(rng, is_changing):
         migration=model.Migration(INCARNATIONS[1], model.Phase.PREPARING, ownership),
         turn=1 << 31,
         moves_cold=True,
+        pool=tuple(text(NAME_BYTES_MAX) for _ in range(model.GUESTS_MAX)),
     )
     for _ in INCARNATIONS:
         group = with_failed_start(group, text(len(NAME) + 1)[1:], text(model.DETAIL_BYTES_MAX))

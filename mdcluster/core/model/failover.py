@@ -15,8 +15,10 @@ FAILOVERS_MAX: Final = 32
 FAILOVER_ARRAYS_MAX: Final = 8
 GUESTS_MAX: Final = 64
 CONFIG_BYTES_MAX: Final = 1024
-"""The limit on all paths and names of one failover, so that the cluster entry fits onto a
-witness."""
+"""The limit on all paths and names of one failover but its guests', so that the cluster entry fits
+onto a witness."""
+GUEST_ORDER_BYTES_MAX: Final = 4096
+"""The limit on the names in `Services.guests`. The pool is limited only by `GUESTS_MAX`."""
 CHANGES_MAX: Final = 4
 """The most running failovers that can change at once. Each of them stores two lists of services."""
 DETAIL_BYTES_MAX: Final = 240

@@ -9,6 +9,7 @@ from dataclasses import replace
 from mdcluster.core.messages import Vote
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
+from mdcluster.core.rules.failover.guests import has_guests
 
 ENTRIES_PER_PART = ARRAYS_PER_MESSAGE_MAX + 8
 """The most entries in one `Vote`."""
@@ -30,10 +31,12 @@ def split(vote: Vote) -> list[Vote]:
 
 
 def _entries_per_part(vote: Vote) -> int:
-    """A full part has no room for the failures and hazards that the cluster entry may hold."""
+    """A full part has no room for the failures, hazards and guests in the cluster entry."""
     clusters = (one.state for one in vote.entries if isinstance(one.state, ClusterState))
     if any(
-        x.failed_fences or x.hazards or any(one.failed_starts for one in x.failovers)
+        x.failed_fences
+        or x.hazards
+        or any(one.failed_starts or has_guests(one) for one in x.failovers)
         for x in clusters
     ):
         return ENTRIES_PER_PART // 2

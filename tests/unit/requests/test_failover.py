@@ -436,6 +436,16 @@ def test_a_guests_name_keeps_its_spaces_and_its_doubled_commas():
     assert new_config(args, view(level=9), StorageStack()).services.guests == names
 
 
+def test_the_guests_names_have_a_limit_of_their_own():
+    def guests(size_bytes):
+        names = ",".join(f"{number:0{size_bytes}}" for number in range(model.GUESTS_MAX))
+        return new_config(typed(f"--guest={names}"), view(level=9), StorageStack()).services.guests
+
+    assert len(guests(64)) == model.GUESTS_MAX
+    with pytest.raises(RequestError, match="name only the guests that must start first"):
+        guests(65)
+
+
 def test_guests_take_the_open_volume_group_and_outlast_other_changes():
     found, seen = StorageStack(STACK.layers[1:]), view(level=9)
     args = typed("--guest=web --guest=db,web")

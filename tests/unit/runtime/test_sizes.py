@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from mdcluster.core.effects import Effect, Send
 from mdcluster.core.events import Event, ShutdownRequested
 from mdcluster.core.messages import DryRunReply, Vote
@@ -34,7 +36,8 @@ def test_the_largest_array_fits_in_a_ring():
     assert len(encode_ring_payload(Entry(uuid(0), VERSION, array(0), RECENT))) <= PAYLOAD_BYTES_MAX
 
 
-def test_a_vote_for_the_largest_cluster_can_be_given() -> None:
+@pytest.mark.parametrize("has_failures", [True, False])
+def test_a_vote_for_the_largest_cluster_can_be_given(has_failures: bool) -> None:
     nodes = tuple(incarnation.node for incarnation in INCARNATIONS)
     snapshot = Snapshot(uuid(0), "n" * 32, uuid(0), 0, 1 << 31, readers=nodes)
     state = replace(array(0), stopped_on=nodes, snapshot=snapshot)
@@ -49,7 +52,11 @@ def test_a_vote_for_the_largest_cluster_can_be_given() -> None:
     )
     states = [replace(state, uuid=uuid(n)) for n in range(ARRAYS_MAX)]
     entries = [Entry(state.uuid, VERSION, state, RECENT) for state in states]
-    entries.insert(0, cluster_entry())
+    cluster = (entry := cluster_entry()).state
+    if not has_failures:
+        failovers = tuple(replace(one, failed_starts=()) for one in cluster.failovers)
+        cluster = replace(cluster, failovers=failovers, failed_fences=(), hazards=())
+    entries.insert(0, replace(entry, state=cluster))
     on_members = tuple((entry.key, VERSION) for entry in entries)
     vote = Vote(1 << 31, True, "", tuple(entries), on_members)
     largest = vote_parts.split(vote)[0]

@@ -395,7 +395,7 @@ def _exceeds_size(config: FailoverConfig) -> bool:
     words += [f"{x.array} {x.mount_point} {x.mount_options}" for x in services.array_parts]
     words += [f"{one.source} {one.mount_point} {one.mount_options}" for one in services.binds]
     words += [*map(str, services.layers), services.address, *services.more_addresses]
-    words += [services.interface, *services.units, *services.guests]
+    words += [services.interface, *services.units]
     words += [*config.nodes, *config.preferred]
     return len(" ".join(words).encode()) > model.CONFIG_BYTES_MAX
 
@@ -411,8 +411,10 @@ def _config_refusal(cluster: ClusterState, config: FailoverConfig) -> Refusal | 
         return Refusal(Code.LIMIT, cause, "divide them between two failovers")
     if _exceeds_size(config):
         cause = f"the paths and names of a failover exceed {model.CONFIG_BYTES_MAX} bytes"
-        kinds = "guests, units or nodes" if services.guests else "units or nodes"
-        return Refusal(Code.LIMIT, cause, f"name fewer {kinds}")
+        return Refusal(Code.LIMIT, cause, "name fewer units or nodes")
+    if len("".join(services.guests).encode()) > model.GUEST_ORDER_BYTES_MAX:
+        cause = f"the names of the guests exceed {model.GUEST_ORDER_BYTES_MAX} bytes"
+        return Refusal(Code.LIMIT, cause, "name only the guests that must start first")
     resources = _resources(services, {})
     if twice := [one for one in resources if resources.count(one) > 1]:
         return Refusal(Code.INVALID, f"{twice[0]} is named twice")
