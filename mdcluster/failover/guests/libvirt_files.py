@@ -53,6 +53,22 @@ class LibvirtFiles:
             return parse_domain(_read_text(self.root / _RUN_DIRECTORY / f"{guest}.xml"))
         return None
 
+    def has_block_job(self, guest: str) -> bool:
+        """Return whether QEMU is copying, merging or backing up a disk of the running guest."""
+        status = _read_text(self.root / _RUN_DIRECTORY / f"{guest}.xml")
+        return "<blockjobs active='yes'" in status
+
+    def snapshots(self, guest: str) -> list[str]:
+        """Return the names of the guest's snapshots of which libvirt has a record."""
+        records = (self.root / "var/lib/libvirt/qemu/snapshot" / guest).glob("*.xml")
+        return sorted(path.stem for path in records)
+
+    def has_migratable_virtiofsd(self) -> bool:
+        """Return whether virtiofsd's description lists the feature that libvirt asks for."""
+        folders = (self.root / one / "qemu/vhost-user" for one in ("etc", "usr/share"))
+        paths = (path for folder in folders for path in folder.glob("*.json"))
+        return any('"migrate-precopy"' in _read_text(path) for path in paths)
+
     def started_guests(self) -> list[str]:
         """Return all guests of this host that have a PID file, also those of no failover."""
         return sorted(path.stem for path in (self.root / _RUN_DIRECTORY).glob("*.pid"))

@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.failover.guests.permits import GuestMark
-from mdcluster.failover.guests.unmanaged import TICKET
 from mdcluster.host.blockdev import read_attribute
 
 HOOK: Final = "etc/libvirt/hooks/qemu.d/mdcluster"
+TICKET: Final = "mdcluster:migration"
+"""The element without which the hook refuses a migrating guest that has no failover."""
 RULE: Final = "63-mdcluster-guests.rules"
 _RULE_DIRECTORIES: Final = ("etc", "run", "usr/local/lib", "usr/lib", "lib")
 """In udev's order: the first file of a name hides the others."""

@@ -20,8 +20,9 @@ from xml.dom import minidom
 
 from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.obstacles import of_states
+from mdcluster.failover.guests.obstacles import of_states, of_target, summary
 from mdcluster.failover.guests.processes import QemuWatch
+from mdcluster.failover.guests.safeguards import TICKET
 from mdcluster.failover.guests.sending import GuestMigration, MigrationResult, Place, uri_of
 from mdcluster.failover.guests.virsh import Virsh, VirshError, as_file, command
 from mdcluster.failover.host.commands import Commands
@@ -29,7 +30,6 @@ from mdcluster.failover.host.commands import Commands
 SETTLE_S: Final = 60.0
 """How long libvirt may take to tell where the guest is, after a migration has failed."""
 _SETTLE_POLL_S: Final = 0.5
-TICKET: Final = "mdcluster:migration"
 
 
 def with_ticket(xml: str, node: str) -> str:
@@ -75,6 +75,9 @@ class UnmanagedMigration:
             raise GuestError(f"root does not reach libvirt on {node} by ssh: {error}") from None
         if copy and copy.is_active:
             raise GuestError(f"{guest} is also active on {node}; {self._removal}")
+        domains = [*filter(None, [self._files.live_domain(guest)])]
+        if problem := summary(await of_target(self._here, self._there, node, domains)):
+            raise GuestError(problem)
 
     async def run(self, is_wanted: Callable[[], bool], on_progress: Callable[[int], None]) -> None:
         """Return once the guest runs on the target. Raise `GuestError` otherwise.

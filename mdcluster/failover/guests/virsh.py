@@ -186,16 +186,34 @@ class Virsh:
         Raise `VirshError` if libvirt does not know that type, or the call fails otherwise. An
         answer that cannot be parsed counts as True.
         """
-        output = await self.call("domcapabilities", *_options(machine, "--emulatorbin"))
+        output = await self._capabilities(machine)
         with suppress(ElementTree.ParseError):
             kinds = ElementTree.fromstring(output).iterfind("os/enum[@name='firmware']/value")
             return any(one.text == "efi" for one in kinds)
         return True
 
+    async def capabilities(self, machine: Machine) -> ElementTree.Element:
+        """Return what this host offers to guests of the type `machine`."""
+        return _parsed(await self._capabilities(machine))
+
+    async def host_capabilities(self) -> ElementTree.Element:
+        return _parsed(await self.call("capabilities"))
+
+    async def _capabilities(self, machine: Machine) -> str:
+        return await self.call("domcapabilities", *_options(machine, "--emulatorbin"))
+
     async def require_cpu(self, machine: Machine, cpu: str) -> None:
         async with as_file(cpu) as path:
             options = _options(machine, "--emulator")
             await self.call("hypervisor-cpu-compare", "--file", path, "--error", *options)
+
+
+def _parsed(output: str) -> ElementTree.Element:
+    """Skip the warnings, such as those of ssh, that may come before the XML."""
+    try:
+        return ElementTree.fromstring(output[max(output.find("<"), 0) : output.rfind(">") + 1])
+    except ElementTree.ParseError as error:
+        raise VirshError(f"virsh's answer cannot be read: {error}") from None
 
 
 def _unpadded(name: str) -> str:

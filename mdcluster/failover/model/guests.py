@@ -30,6 +30,18 @@ class PreparedGuests(NamedTuple):
     problems: tuple[tuple[str, ...], ...]  # for each of the draft's candidates
 
 
+class GuestRequest(NamedTuple):
+    failover: str  # its key
+    guest: str
+
+
+class ArrivalOutlook(NamedTuple):
+    """What a node expects if a failover's running guests migrate to it."""
+
+    obstacle: str | None = None
+    warnings: tuple[str, ...] = ()
+
+
 def is_guest_name(text: str) -> bool:
     """Return whether libvirt can store a guest under this name. It is then safe as a file name."""
     if text in ("", ".", "..") or _UNSTORABLE.search(text):
