@@ -61,6 +61,7 @@ from mdcluster.runtime.effects.local_arrays import LocalArrays
 from mdcluster.runtime.effects.reservations import MemberReservations
 from mdcluster.runtime.effects.snapshot_watch import SnapshotWatch
 from mdcluster.runtime.effects.work_queues import WorkQueues
+from mdcluster.runtime.guest_area import GuestArea
 from mdcluster.runtime.health_samples import HealthSampler
 from mdcluster.runtime.history import History
 from mdcluster.runtime.journal.store import StartRecord, Store
@@ -290,6 +291,12 @@ def build_network(
     )
     runtime.on_cluster_stored = partial(peers.update_hello, current)
     runtime.attach(peers.mesh, executor)
+    runtime.guest_area = GuestArea(
+        node,
+        runtime.remote_calls,
+        core.disks.guest_areas,
+        has_keys=lambda: peers.mesh.roster.key is not None,
+    )
     witnesses = WitnessService(lambda: node.stable_state.cluster, runtime.feed, runtime.broken)
     owned.callback(witnesses.close)
     runtime.access_witness = witnesses.start

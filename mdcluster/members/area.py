@@ -5,7 +5,7 @@ Every write of these steps passes the write gate. They run in this order:
 1. Verify by the superblock, the cluster area's header or the nonce that this is the right device.
 2. Update the header's node table, or create a zeroed area if this member has none yet. An existing
    area is never zeroed, since its bitmap slots may be in use. A newly claimed disk also loses the
-   signatures of other software (`wiping.py`).
+   signatures of other software (`wiping.py`), and an old guest area.
 3. Write the commit to this node's commit ring, so that every superblock has its commit in a ring.
    Only this node writes there, but the gate applies because the member may now be a snapshot.
 4. Write the superblock, unless the existing superblock is newer.
@@ -33,6 +33,7 @@ from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members import errors
 from mdcluster.members.discovery.device_scan import ExclusiveLock, identity_of, lock_exclusive
 from mdcluster.members.forks import refuse_fork
+from mdcluster.members.guest_area import erase_guest_area, region_of
 from mdcluster.members.leave_records import RECORDS_OFFSET_BYTES
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.members.records import ENTRY_CODEC
@@ -44,6 +45,7 @@ from mdcluster.metadata import cluster_area, layout, rings
 from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import MetadataError
+from mdcluster.metadata.guest_area import Owner
 from mdcluster.metadata.scan import read_member, read_ring
 from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES, Superblock, encode
 from mdcluster.write_gate import GateCheck
@@ -155,7 +157,7 @@ def _write(
 
 
 def release_member(path: str, member: Member, write: CommitWrite, check: GateCheck) -> None:
-    """Durably give a member a plain md superblock, then erase the cluster area's headers.
+    """Durably erase a member's guests, give it a plain md superblock, and erase the area's headers.
 
     mdadm may be using a member that is already plain, so its superblock is left alone. This raises
     the same exceptions as `write_member`.
@@ -168,6 +170,7 @@ def release_member(path: str, member: Member, write: CommitWrite, check: GateChe
         if proof.superblock is None or proof.is_cluster_member:
             refuse_fork(path, proof.superblock, write.entry)
             _refuse_newer_superblock(path, proof.superblock, write)
+            erase_guest_area(gated, region_of(state))  # Plain md may move data into that space.
             plain = build_superblock(state, state.released_at, member, write.now_s, guarded=False)
             gated.write(SUPER_OFFSET_BYTES, encode(plain))
         if proof.header is not None:
@@ -210,6 +213,7 @@ def _create_or_update_area(
             # Both cluster area headers are damaged. Keep the bitmap slots, which may be in use.
             gated.write(_header_offset_bytes(header), cluster_area.encode_header(header))
         else:
+            erase_guest_area(gated, region_of(state), keep=_kept_guests(header, member, proof))
             for offset, data in cluster_area.new_area_writes(header):
                 gated.write(offset, data)
     else:
@@ -227,6 +231,12 @@ def _create_or_update_area(
     return AreaCache(
         term, identity, header, ring.next_index(_ARRAY_COMMITS_RING_LANE), proof.has_nonce
     )
+
+
+def _kept_guests(header: AreaHeader, member: Member, proof: VerifiedMember) -> Owner | None:
+    """Only a member in sync whose superblock is being restored keeps its guests."""
+    is_restored = member.state is MemberState.IN_SYNC and proof.superblock is None
+    return Owner(header.cluster_uuid, header.array_uuid) if is_restored else None
 
 
 def _verify(path: str, member: Member, write: CommitWrite) -> VerifiedMember:

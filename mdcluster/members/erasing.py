@@ -7,11 +7,13 @@ from collections.abc import Callable, Iterator
 
 from mdcluster.members.discovery.device_scan import DeviceScan, lock_exclusive, scan_device
 from mdcluster.members.errors import MembersError
+from mdcluster.members.guest_area import erase_guest_area
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
+from mdcluster.metadata.guest_area import Region
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES, HEADER_BYTES, HEADER_COPIES
 from mdcluster.metadata.scan import other_version_superblocks
-from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
+from mdcluster.metadata.superblock import BLOCK, SECTOR, SUPER_OFFSET_BYTES
 
 
 def erase(seen: DeviceScan, check: Callable[[], None]) -> None:
@@ -27,6 +29,9 @@ def erase(seen: DeviceScan, check: Callable[[], None]) -> None:
             raise MembersError(f"{path}: {now.problem or 'it has changed just now; look again'}")
         blocks = list(_blocks_to_erase(now))
         with DeviceWriter(path, check) as gated:
+            if now.header is not None and now.superblock is not None:
+                data_bytes = now.superblock.data_offset_sectors * SECTOR
+                erase_guest_area(gated, Region(now.header.area.end_bytes, data_bytes))
             for offset, length in blocks:
                 gated.write(offset, bytes(length))
     finally:

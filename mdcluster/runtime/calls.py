@@ -5,7 +5,7 @@ A peer may run the previous release, so a call's name and formats must stay as t
 
 import json
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from mdcluster.control.checkup import Checkup, Diagnostics
 from mdcluster.control.json_formats import (
@@ -32,6 +32,8 @@ from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime.remote import ArgumentFormat, RemoteCall
 
+T = TypeVar("T")
+
 
 class OfferRequest(NamedTuple):
     failover: str
@@ -43,6 +45,24 @@ class BundleRequest(NamedTuple):
     failover: str
     digest: str
     guest: str
+
+
+class WriteRequest(NamedTuple):
+    array: ArrayId
+    token: str  # It names the changes, which stay with the caller.
+    size_bytes: int
+
+
+class ChangesPart(NamedTuple):
+    token: str
+    offset_bytes: int
+
+
+def _as_json(kind: type[T]) -> ArgumentFormat[T]:
+    return ArgumentFormat(
+        lambda text: from_json(kind, json.loads(text), kind.__name__, strict=False),
+        lambda value: json.dumps(to_json(value)),
+    )
 
 
 def _write_services(services: Services) -> str:
@@ -149,6 +169,13 @@ FAILOVER_MIGRATION_CHECK: Final = RemoteCall(
     ArgumentFormat[Move](lambda text: Move(*text.partition("/")[::2]), "/".join),
     FINDING,
 )
+
+# --- the guest area ----------------------------------------------------------------------------
+
+GUEST_AREA_WRITE: Final = RemoteCall("guest_area_write", _as_json(WriteRequest), TEXTS)
+"""Have the writer store changes. The result lists the guests for which there is no room."""
+GUEST_AREA_CHANGES: Final = RemoteCall("guest_area_changes", _as_json(ChangesPart), TEXT)
+"""A part of those changes, in base64. The whole is a msgpack map from UUIDs to blobs or nil."""
 
 # --- guests ------------------------------------------------------------------------------------
 

@@ -27,6 +27,7 @@ from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime import observe
 from mdcluster.runtime.effect_queue import EffectQueue, Journal
+from mdcluster.runtime.guest_area import GuestArea
 from mdcluster.runtime.inbox import Inbox
 from mdcluster.runtime.interfaces import PeerMesh, StateMachine, WatchdogFeeder
 from mdcluster.runtime.journal.store import StartRecord
@@ -70,6 +71,8 @@ class EffectStarter(Protocol):
 class Runtime:
     """One running node. Call `attach` and `start`, wait for `ended`, and then call `close`.
     `ended` is set after a clean stop or a fatal error. `fault` holds the fatal error, if any."""
+
+    guest_area: GuestArea  # The daemon sets it as soon as it has disks and links.
 
     def __init__(
         self,

@@ -39,6 +39,7 @@ class Feature(Enum):
 
     RECORDED_HAZARDS = 10, "The cluster entry says which voters can be paused or suspended."
     PROTECTED_CACHES = 10, "A member's record says that its write cache survives a power cut."
+    GUEST_AREA = 10, "A failover's guests are stored on the members of its first array."
     UNFINISHED_WRITES = 10, "The writer role moves although a write hangs; only its array waits."
     GUEST_REPORTS = 10, "The cluster entry has each guest's pauses, crashes and failed starts."
     # It cannot read a quorum disk of format 2, and would lose the witness.

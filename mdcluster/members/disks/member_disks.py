@@ -30,6 +30,7 @@ from mdcluster.members.discovery.registry import DeviceRegistry
 from mdcluster.members.disks.access import DiskAccess
 from mdcluster.members.disks.claiming import Claims
 from mdcluster.members.disks.erasing import Eraser
+from mdcluster.members.disks.guest_areas import GuestAreas
 from mdcluster.members.disks.identifying import with_twins
 from mdcluster.members.disks.membership import CallNode, Membership
 from mdcluster.members.disks.verifying import Verifier
@@ -106,6 +107,7 @@ class MemberDisks:
         self.writer = MemberWriter(disks, self.claims, self.membership)
         self.verifier = Verifier(disks, self.claims, self.membership)
         self.eraser = Eraser(disks, self.claims, self.membership)
+        self.guest_areas = GuestAreas(disks, self.membership)
 
     def _annotate(self, seen: DeviceScan) -> DeviceScan:
         return self.access.annotate_scan(seen)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from mdcluster.core import effects, events
@@ -65,7 +65,24 @@ class SyncEffects:
             dirty = self._driver.next_dirty(array, 0)
         except EXPECTED_ERRORS as error:
             problem = error_text(error)
-        self._run.feed(events.BitsSet(array, effect.serial, dirty, problem))
+        done, key = events.BitsSet(array, effect.serial, dirty, problem), (array, "guests")
+        if self._disks.guest_areas.needs_mirror(array) or self._run.busy(key):
+            # A recovery with nothing to copy ends after this event. Commits must not wait for it.
+            self._run.put(key, partial(self._feed_after_mirror, done))
+        else:
+            self._run.feed(done)
+
+    async def _feed_after_mirror(self, done: events.BitsSet) -> None:
+        problem = done.problem or await self._mirror_guests(done.array)
+        self._run.feed(replace(done, problem=problem))
+
+    async def _mirror_guests(self, array: ArrayId) -> str:
+        """Give the recovering members the guest area. Return the `problem` of a sync's step."""
+        try:
+            await self._disks.guest_areas.mirror(array)
+        except EXPECTED_ERRORS as error:
+            return error_text(error)
+        return ""
 
     async def _read_slot(self, effect: effects.ReadSlot) -> events.SlotRead:
         return events.SlotRead(
@@ -101,10 +118,12 @@ class SyncEffects:
 
     async def _sync_up_to_limit(self, effect: effects.LimitSync, stops: int) -> None:
         array, serial = effect.array, effect.serial
-        overwritten = await self._header_poller.find_foreign_write(array)
+        problem = await self._header_poller.find_foreign_write(array)
+        if not problem and self._disks.guest_areas.needs_mirror(array):
+            problem = await self._mirror_guests(array)
         if self._stop_counts.get(array, 0) != stops:
             return  # A later `StopSync` has cancelled this `LimitSync`.
-        if why := self._start_errors.get(array, overwritten):
+        if why := self._start_errors.get(array, problem):
             self._run.feed(events.SyncReached(array, serial, 0, 0, 0, 0, why))
             return
         try:
