@@ -159,6 +159,10 @@ class FakeMembers:
     def __init__(self) -> None:
         self.error: Exception | None = None
         self.access = self.claims = self.verifier = self.writer = self.eraser = self
+        self.guest_areas = self
+
+    def needs_mirror(self, array):
+        return False
 
     async def prepare(self, claims: Sequence[DeviceClaim], *, named: bool) -> FoundDevices:
         if self.error is not None:
