@@ -119,6 +119,8 @@ _LISTED: Final[Mapping[str, str]] = {
 """The other known elements, each with the tags that may occur in it."""
 
 _UNPORTABLE: Final = (
+    "vcpu[@placement='auto']",
+    "numatune/memory[@placement='auto']",
     "devices/graphics/gl[@enable='yes']",
     "devices/video/model/acceleration[@accel3d='yes']",
     "devices/rng/backend[@model='egd']",

@@ -71,9 +71,15 @@ class Validator:
 
 
 def trial_xml(domain: Domain) -> str:
-    """Return the guest's XML without the devices that the trial would touch on the host."""
+    """Return the guest's XML without the parts that would have an effect or raise a false alarm."""
     root = ElementTree.fromstring(domain.xml)
     for devices in root.iterfind("devices"):
         for device in {one for path in _LEFT_OUT for one in devices.iterfind(path)}:
             devices.remove(device)
+    # Automatic placement needs numad's advice, for which only a real start asks.
+    for placed in (*root.iterfind("vcpu"), *root.iterfind("numatune/memory")):
+        if placed.get("placement") == "auto":
+            del placed.attrib["placement"]
+            for tuning in root.findall("numatune"):
+                root.remove(tuning)
     return ElementTree.tostring(root, "unicode")

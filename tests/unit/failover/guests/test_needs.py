@@ -1,9 +1,12 @@
 """Whatever a guest needs from its host is verified there, or reported."""
 
+from pathlib import Path
+
 import pytest
 
 from mdcluster.failover.guests import checks
 from mdcluster.failover.guests.domain import number_set, parse_domain
+from mdcluster.failover.guests.validation import trial_xml
 from mdcluster.failover.model.records import Blocker, Hazard
 from tests.support.guest_hosts import SPEC
 from tests.support.mock_libvirt import disk_xml, guest_xml
@@ -69,6 +72,7 @@ def test_a_need_is_a_finding_until_the_host_has_it(host, xml, words, cure):
         ("<graphics type='spice'><gl enable='yes'/></graphics>", "", "<devices/graphics/gl>"),
         (CD.format("network", "protocol='https' name='a'"), "", "<devices/disk/source>"),
         (VNC.format("alpha.example"), "", "listens on alpha.example"),
+        ("", "<vcpu placement='auto'>1</vcpu>", "<vcpu>"),
         ("", "<q:commandline xmlns:q='urn:q'/>", "<commandline>"),
         ("", "<seclabel type='static' model='selinux'/>", "<seclabel>"),
         ("", "<vcpu cpuset='1'>1</vcpu>", "pinned to the CPUs 1"),  # This host lists no CPUs.
@@ -125,3 +129,20 @@ def test_an_optional_medium_may_be_missing(host):
 def test_a_list_of_cpus_is_read_as_libvirt_does():
     assert number_set("0-3,^2, 7") == {0, 1, 3, 7}
     assert len(number_set("0-99999999999")) < 100_000
+
+
+@pytest.mark.parametrize(
+    "file", sorted(Path(__file__).with_name("samples").glob("*.xml")), ids=lambda one: one.stem
+)
+def test_a_usual_guest_has_no_finding(host, file):
+    domain = parse_domain(file.read_text())
+    for path in domain.boot_files:
+        host.write(path[1:])
+    assert [*checks.file_problems(host.files, domain, SPEC)] == []
+
+
+def test_libvirts_trial_needs_no_advice_from_numad():
+    placed = "<vcpu placement='auto'>1</vcpu><numatune><memory placement='auto'/></numatune>"
+    trial = trial_xml(parse_domain(guest_xml("web", "/dev/md/r", extra=placed)))
+    assert "<vcpu>1</vcpu>" in trial
+    assert "numatune" not in trial
