@@ -1077,6 +1077,11 @@ class Guest:
         if exists(f"mock/{self.name}.writes-at-shutdown"):
             for path in state_files(self.xml):
                 write(path, f"shut down on {self.host['node']}")
+        self.end("/usr/sbin/libvirtd")
+
+    def end(self, sender):
+        """End as QEMU does on SIGTERM, which libvirt takes for a shutdown whoever has sent it."""
+        log(self.name, f"qemu-system-x86_64: terminating on signal 15 from pid 7 ({sender})")
         log(self.name, "shutting down, reason=shutdown")
         set_state(self.name, SHUT_OFF, SHUTDOWN)
         for disk in self.disks.values():
@@ -1087,8 +1092,9 @@ class Guest:
 
 
 def run_guest(name):
-    guest, presses = Guest(name), []
+    guest, presses, kills = Guest(name), [], []
     signal.signal(signal.SIGUSR1, lambda *_: presses.append(1))
+    signal.signal(signal.SIGTERM, lambda *_: kills.append(1))
     write(f"{STATUS}/{name}.pid", str(os.getpid()))
     write(f"{STATUS}/last-id", str(number := int(read(f"{STATUS}/last-id") or 0) + 1))
     save_status(name, guest.xml, number)
@@ -1105,6 +1111,9 @@ def run_guest(name):
         pass  # libvirtd goes on with a start whose virsh was killed.
     while exists("mock/host"):
         guest.follow_requests()
+        if kills:
+            guest.end("/usr/bin/earlyoom")
+            return
         if read(f"mock/{name}.state").startswith(str(RUNNING)):
             if presses and not exists(f"mock/{name}.deaf"):
                 guest.shut_down()
