@@ -416,8 +416,9 @@ class FailoverArgs(NamedTuple):
     reboot: bool | None = None  # True lets a fenced or stuck host reboot itself.
     force: bool = False  # True accepts candidates that are down.
     drop_mounts: tuple[str, ...] = ()  # mount points that the failover no longer has
-    guests: tuple[str, ...] | None = None  # libvirt's domains, in starting order
+    guests: tuple[str, ...] | None = None  # libvirt's domains that start first, in this order
     accept_risk: tuple[str, ...] = ()  # the array despite findings, or an address that is in use
+    libvirt: bool | None = None  # True protects the arrays' guests, even if `guests` names none.
 
 
 class FailoverMoveArgs(NamedTuple):

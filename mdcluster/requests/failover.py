@@ -71,13 +71,17 @@ def names_a_mount(args: FailoverArgs) -> bool:
     return bool(args.mount) or any(":/" in word for word in args.with_arrays or ())
 
 
+def _names_guests(args: FailoverArgs) -> bool:
+    return bool(args.guests or args.libvirt)
+
+
 def arrays_to_search(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
     """Return the arrays to search for open layers and mounts.
 
     These are all the arrays that the failover will have after the command, if the command has
     `--mount=auto`, or names a mount point or a guest. Otherwise the list is empty.
     """
-    return future_arrays(args, view) if names_a_mount(args) or args.guests else []
+    return future_arrays(args, view) if names_a_mount(args) or _names_guests(args) else []
 
 
 def future_arrays(args: FailoverArgs, view: NodeView) -> list[ArrayState]:
@@ -127,6 +131,8 @@ def _config(args: FailoverArgs, view: NodeView, found: StorageStack) -> Failover
         units,
         more_addresses=addresses[1:],
         guests=guests,
+        # The guests stay protected when their order is cleared.
+        libvirt=old.services.libvirt or (not guests and bool(args.libvirt or old.services.guests)),
     )
     names = {volume.array: find_array(states, volume.array).name for volume in volumes}
     named = args._replace(array=find_array(states, args.array).uuid)
@@ -156,13 +162,14 @@ def _refuse_lists(services: Services, stored: Services, mounted: Services) -> No
 
 
 def _takes_stack_for_guests(args: FailoverArgs, old: Services, found: StorageStack) -> bool:
-    """Return whether a command with `--guest` implies `--mount=auto`.
+    """Return whether a command with `--guest` or `--libvirt` implies `--mount=auto`.
 
     It does if layers or mounts are open on the arrays, the failover records none, and the command
     has no `--mount`. A guest's volume group has no mount point that the command could name.
     """
     is_open = bool(found.layers or found.direct or found.array_parts)
-    return bool(args.guests) and args.mount is None and is_open and not (old.layers or old.mounts)
+    is_bare = not (old.layers or old.mounts)
+    return _names_guests(args) and args.mount is None and is_open and is_bare
 
 
 def _given(new: _T | None, old: _T) -> _T:

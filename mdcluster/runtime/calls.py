@@ -25,7 +25,6 @@ from mdcluster.control.storage_test import StorageTestStep, decode_step
 from mdcluster.core.model.failover import Services
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.forecast.facts import NodeFacts
-from mdcluster.failover.guests.copies import Holding, Offer
 from mdcluster.failover.model.guests import Draft, PreparedGuests
 from mdcluster.failover.model.questions import Move
 from mdcluster.failover.model.stacks import StorageStack
@@ -33,18 +32,6 @@ from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime.remote import ArgumentFormat, RemoteCall
 
 T = TypeVar("T")
-
-
-class OfferRequest(NamedTuple):
-    failover: str
-    digest: str  # the wanted set; if it is empty, the committed set and the latest one
-    holding: Holding  # what the caller has
-
-
-class BundleRequest(NamedTuple):
-    failover: str
-    digest: str
-    guest: str
 
 
 class WriteRequest(NamedTuple):
@@ -69,16 +56,6 @@ def _write_services(services: Services) -> str:
     """Return compact JSON, without the fields that are empty as by default."""
     fields = {key: value for key, value in to_json(services).items() if value}
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))
-
-
-def _read_offer_request(text: str) -> OfferRequest:
-    failover, digest, held = text.split("/")
-    return OfferRequest(failover, digest, Holding(*held.split(".")[:2]))
-
-
-def _read_bundle_request(text: str) -> BundleRequest:
-    failover, digest, guest = text.split("/")
-    return BundleRequest(failover, digest, guest)
 
 
 def _read_mark_request(text: str) -> MarkRequest:
@@ -179,27 +156,13 @@ GUEST_AREA_CHANGES: Final = RemoteCall("guest_area_changes", _as_json(ChangesPar
 
 # --- guests ------------------------------------------------------------------------------------
 
-GUESTS_OFFER: Final = RemoteCall(
-    "guests_offer",
-    ArgumentFormat[OfferRequest](
-        _read_offer_request, lambda x: f"{x.failover}/{x.digest}/{'.'.join(x.holding)}"
-    ),
-    record(Offer),
-)
-GUESTS_BUNDLE: Final = RemoteCall(
-    "guests_bundle", ArgumentFormat[BundleRequest](_read_bundle_request, "/".join), TEXT
-)
-GUESTS_PREPARE: Final = RemoteCall(
-    "guests_prepare",
-    ArgumentFormat[Draft](
-        lambda text: from_json(Draft, json.loads(text), "draft"), lambda x: json.dumps(to_json(x))
-    ),
-    record(PreparedGuests),
-)
-GUESTS_DRAFT: Final = RemoteCall("guests_draft", _WORD, record(Draft))
+GUESTS_PREPARE: Final = RemoteCall("pool_prepare", _as_json(Draft), record(PreparedGuests))
+GUESTS_DRAFT: Final = RemoteCall("pool_draft", _WORD, record(Draft))
 """The draft with this token. The next two calls name a draft in the same way."""
-GUESTS_PACK: Final = RemoteCall("guests_pack", _WORD, TEXT)
-GUESTS_CHECK: Final = RemoteCall("guests_check", _WORD, TEXTS)
+GUESTS_NEW: Final = RemoteCall("pool_new_guests", _WORD, TEXTS)
+GUESTS_CHECK: Final = RemoteCall("pool_check", _WORD, TEXTS)
+GUESTS_PROBLEMS: Final = RemoteCall("pool_problems", _WORD, TEXTS)
+"""The obstacles to a takeover that only a holder of the failover with this key can see."""
 GUESTS_SAFEGUARDS: Final = RemoteCall("guests_safeguards", _NONE, TEXTS)
 """What the node lacks of libvirt's hook and the guests' udev rule. 0.9 does not have this call."""
 GUESTS_ARRIVAL_CHECK: Final = RemoteCall("guests_arrival_check", _WORD, FINDING)

@@ -39,8 +39,8 @@ def move_until(cluster, guest, step):
     return command
 
 
-def has_variables(cluster, node, guest, text):
-    return any(variables == text for _, variables in stored(cluster, node, guest))
+def until_stored(cluster, guest, text):
+    cluster.until(lambda: stored(cluster, guest)[1] == text, f"the array has '{text}' of {guest}")
 
 
 def kill_agent(cluster, node):
@@ -51,6 +51,7 @@ def kill_agent(cluster, node):
 
 def test_a_drain_migrates_the_guests_and_a_cold_move_restarts_them(cluster):
     a, b, c = cluster.libvirt.values()
+    cluster.libvirt["a"].define(guest_xml("mail", DISKS["mail"]))
     cluster.command("--failover", "r", "--guest=web,mail,db")
     a.set_state("web", "enrolled")
     a.virsh("shutdown", "mail")
@@ -124,18 +125,14 @@ def split(cluster):
     assert "split between a and b" in refusal(cluster, "c", "--failover-move", "r", "b")
 
 
-def test_the_files_of_split_guests_are_copied_from_both_hosts(cluster):
+def test_the_files_of_split_guests_are_stored_from_both_hosts(cluster):
     a, b, _ = cluster.libvirt.values()
     split(cluster)
     a.set_state("db", "stayed")
     b.set_state("web", "arrived")
     b.define(edited := guest_xml("web", DISKS["web"], mib=80))
-
-    def has_all(node):
-        has_web = (edited, "arrived") in stored(cluster, node, "web")
-        return has_web and has_variables(cluster, node, "db", "stayed")
-
-    cluster.until(lambda: all(map(has_all, "abc")), "every candidate has the files of both")
+    cluster.until(lambda: stored(cluster, "web") == (edited, "arrived"), "web is stored")
+    until_stored(cluster, "db", "stayed")
     cluster["b"].kill()
     cluster.until_write_on("a", "web", "db")
     assert a.state("web") == ("arrived", "arrived")
@@ -160,7 +157,7 @@ def test_an_arrived_guest_takes_its_last_files_along_when_its_daemon_stops(clust
 
 
 @pytest.mark.parametrize(("first", "last"), ["ab", "ba"])
-def test_a_stop_of_split_guests_spreads_the_last_files_of_both_hosts(cluster, first, last):
+def test_a_stop_of_split_guests_stores_the_last_files_of_both_hosts(cluster, first, last):
     split(cluster)
     guests = {"a": "db", "b": "web"}
     for node, guest in guests.items():
@@ -170,17 +167,15 @@ def test_a_stop_of_split_guests_spreads_the_last_files_of_both_hosts(cluster, fi
     cluster.until(lambda: not cluster.libvirt[first].running(), "the first guest has stopped")
     cluster.libvirt[last].switch(f"{guests[last]}.deaf", False)
     command.result()
+    cluster.command("--failover-move", "r", "c")
+    cluster.until_write_on("c", "web", "db")
+    for node, guest in guests.items():
+        assert cluster.libvirt["c"].state(guest) == (f"shut down on {node}",) * 2
 
-    def has_all(node):
-        return all(has_variables(cluster, node, guests[x], f"shut down on {x}") for x in guests)
 
-    cluster.until(lambda: all(map(has_all, "abc")), "every candidate has the last files")
-
-
-def test_an_arrived_guest_that_cannot_be_copied_is_reported(cluster):
+def test_an_arrived_guest_that_cannot_be_stored_is_reported(cluster):
     split(cluster)
     cluster.libvirt["b"].variables("web").write_bytes(random.Random(1).randbytes(800_000))
-    cluster.until(lambda: "when packed" in cluster["b"].log_text, "b logs it")
     cluster.until(lambda: "when packed" in cluster.report("--doctor"), "the doctor names it")
 
 
@@ -213,16 +208,17 @@ def test_the_files_of_a_copy_that_was_never_resumed_are_not_taken_for_the_guests
     """The target becomes the owner, and packs the guests before it can kill the paused copy."""
     a, b, _ = cluster.libvirt.values()
     a.set_state("db", "sealed")
-    cluster.until(lambda: has_variables(cluster, "b", "db", "sealed"), "b has the bundle")
+    until_stored(cluster, "db", "sealed")
     move_until(cluster, "db", "arrived")
     b.set_state("db", "blank")  # Until the copy has run, its files may be old or newly created.
     report = Mailbox(cluster["b"].socket.parent).report
-    cluster.until(lambda: any(x.has_run for x in report().runs[0].guests), "b has seen web run")
+    cluster.until(lambda: any(x.is_home for x in report().runs[0].guests), "b has seen web run")
     b.switch("stopped")
     b.set_state("web", "arrived")
     a.switch("db.loses-reply")
     cluster["a"].kill()
-    cluster.until(lambda: has_variables(cluster, "b", "web", "arrived"), "b has packed them")
+    cluster.until(lambda: cluster.group().owner == "b", "b is the owner")
+    until_stored(cluster, "web", "arrived")
     b.switch("stopped", False)
     cluster.until_write_on("b", "web", "db")
     assert b.state("db") == ("sealed", "sealed")

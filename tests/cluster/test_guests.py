@@ -1,8 +1,8 @@
 """Failovers of guests, with real daemons and agents, and a mock of libvirt with real processes."""
 
 import json
+import random
 import shutil
-import stat
 import tarfile
 from pathlib import Path
 
@@ -13,7 +13,7 @@ from mdcluster.metrics.snapshot import metric_families
 from tests.cluster.support.commands import create, mdcadm, refusal
 from tests.cluster.support.guests import DISKS, Hypervisors, stored
 from tests.support import mock_libvirt
-from tests.support.mock_libvirt import disk_xml, guest_uuid, guest_xml
+from tests.support.mock_libvirt import disk_xml, guest_xml
 
 pytestmark = pytest.mark.cluster
 
@@ -42,9 +42,7 @@ def test_a_survivor_starts_the_guests_as_they_were_and_leaves_one_off(cluster):
     a.virsh("shutdown", "db")
     cluster.until_states(web="running", db="off")
     assert "web, db (off)" in cluster.report("--detail", "r")
-    cluster.until(lambda: (edited, "enrolled") in stored(cluster, "b", "web"), "b has the edit")
-    files = [*(cluster["b"].state_dir / "guests").rglob("*")]
-    assert {stat.S_IMODE(one.stat().st_mode) for one in files} == {0o600, 0o700}
+    cluster.until(lambda: stored(cluster, "web") == (edited, "enrolled"), "the edit is stored")
 
     cluster["a"].kill()
     cluster.until_write_on("b", "web")
@@ -114,40 +112,62 @@ def test_an_owner_without_a_lease_freezes_its_guests_although_libvirtd_hangs(clu
     cluster.until_write_on("b", "web")
 
 
-def test_a_host_without_the_bundles_starts_no_guest(cluster):
-    a, b, c = cluster.libvirt.values()
+def test_a_host_that_was_down_starts_the_guests_as_they_last_ran(cluster):
+    a, b, _ = cluster.libvirt.values()
     b.define(guest_xml("web", "/dev/md/r7"))  # This definition is an old one.
-    cluster.protect("web")
-    for node in "bc":
-        shutil.rmtree(guests := cluster[node].state_dir / "guests")
-        guests.touch()  # No bundle can be stored again.
-    until_forecast_names(cluster, "lacks the guests' present definitions")
+    cluster.protect("web", "db")
+    cluster["b"].stop()
+    a.virsh("blockcopy", "web", "vda", "/dev/md/r5", "--blockdev", "--transient-job", "--pivot")
+    a.virsh("destroy", "db")
+    a.virsh("undefine", "db", "--nvram")
+    a.define(guest_xml("mail", DISKS["mail"]))
+    a.virsh("start", "mail")
+    a.set_state("mail", "installed")
+    cluster.until(lambda: stored(cluster, "mail")[1] == "installed", "mail is stored")
+    cluster.until_states(web="running", mail="running")
 
     cluster["a"].kill()
-    failures = lambda: " ".join(one.detail for one in cluster.group().failures)  # noqa: E731
-    cluster.until(lambda: "lacks its definition" in failures(), "the start fails")
-    assert cluster.running() == {}
-    assert not b.variables("web").exists() and not c.definition("web")
-    cluster["a"].start()
-    cluster.until_write_on("a", "web")
-    assert a.state("web") == ("blank", "blank")
+    cluster["b"].start()
+    cluster.until(lambda: {*cluster.running().values()} in ({"b"}, {"c"}), "a takeover")
+    cluster.until_write_on(owner := cluster.group().owner, "web", "mail")
+    heir = cluster.libvirt[owner]
+    assert heir.live_disks("web") == {"vda": "/dev/md/r5"} and not heir.definition("db")
+    assert heir.state("mail") == ("installed", "installed")
 
 
-def test_guests_are_added_and_dropped_while_the_others_run(cluster):
+def test_a_new_list_starts_the_guests_that_it_adds_and_stops_none(cluster):
     a = cluster.libvirt["a"]
-    cluster.protect("web", "db")
-    kept = a.pid("web")
-    cluster.command("--failover", "r", "--guest=web", "--guest=mail")
-    cluster.until_write_on("a", "web", "mail")
+    cluster.command("--failover", "r", "--libvirt", "--prefer=a,b")
+    cluster.until_states(web="off", db="off")
+    cluster.command("--failover", "r", "--guest=web,db")
+    cluster.until_write_on("a", "web", "db")
+    pids = a.pid("web"), a.pid("db")
 
-    a.switch("db.unstartable")
-    assert "QEMU has exited" in refusal(cluster, "c", "--failover", "r", "--guest=web,db")
-    cluster.until_write_on("a", "web", "mail")
-    assert a.pid("web") == kept
+    a.define(guest_xml("mail", DISKS["mail"]))
+    a.switch("mail.unstartable")
+    assert "QEMU has exited" in refusal(cluster, "c", "--failover", "r", "--guest=mail")
+    a.switch("mail.unstartable", False)
+    for order in ("mail", ""):
+        cluster.command("--failover", "r", f"--guest={order}")
+        cluster.until_write_on("a", "web", "db", "mail")
+    assert (a.pid("web"), a.pid("db")) == pids
     for safeguard in ("etc/libvirt/hooks", "usr/lib/udev"):  # No takeover depends on them.
         shutil.rmtree(cluster.libvirt["b"].root / safeguard)
     cluster["a"].kill()
-    cluster.until_write_on("b", "web", "mail")
+    cluster.until_write_on("b", "web", "db", "mail")
+
+
+def test_a_guest_without_room_on_the_array_starts_on_no_other_host(cluster):
+    a, b, _ = cluster.libvirt.values()
+    cluster.protect("web", "db")
+    a.variables("web").write_text(variables := random.Random(1).randbytes(480_000).hex())
+    until_forecast_names(cluster, "no room for the definition of web")
+    cluster.command("--failover-move", "r", "b", "--cold", "--force")
+    cluster.until_write_on("b", "db")
+    assert not b.variables("web").exists()
+    cluster.command("--failover-move", "r", "a", "--cold", "--force")
+    cluster.until_write_on("a", "web", "db")
+    assert a.variables("web").read_text() == variables
 
 
 def test_the_command_and_the_forecast_name_what_would_break_a_takeover(cluster):
@@ -236,17 +256,6 @@ def test_a_metric_has_each_guests_state_and_owner(cluster):
     until_samples("", web="stopped", db="off")
 
 
-def test_a_guest_cannot_be_named_by_its_id_or_uuid(cluster):
-    """virsh would take either for another guest, even if a guest has that very name."""
-    a, uuid = cluster.libvirt["a"], guest_uuid("db")
-    command = "--failover", "r", "--force"
-    assert "the form of a UUID" in refusal(cluster, "c", *command, f"--guest={uuid}")
-    for name in (uuid, uuid.upper(), uuid.replace("-", "").replace(uuid[:2], f"{uuid[:2]}----", 1)):
-        a.define(guest_xml(name, DISKS["web"]))
-        assert "the form of a UUID" in refusal(cluster, "c", *command, f"--guest=web,{name}")
-    assert not cluster["c"].status().failovers
-
-
 def test_a_host_that_is_no_candidate_needs_no_libvirt(cluster):
     c = cluster.libvirt["c"]
     for directory in ("etc", "usr", "sys"):
@@ -257,31 +266,28 @@ def test_a_host_that_is_no_candidate_needs_no_libvirt(cluster):
     assert "libvirt" not in cluster.report("--what-if", "--json") + cluster.report("--doctor")
     cluster["a"].kill()
     cluster.until_write_on("b", "web")
-    assert not (c.root / "called").exists() and not (cluster["c"].state_dir / "guests").exists()
+    assert not (c.root / "called").exists()
 
 
 def test_a_report_has_no_definition_and_no_uefi_variables_or_tpm_state(cluster, tmp_path):
     a, secrets = cluster.libvirt["a"], ("an enrolled key", "a sealed key", "a console's password")
     a.write(a.variables("web"), secrets[0])
     a.write(a.tpm("web"), secrets[1])
-    a.define(guest_xml("web", DISKS["web"], devices=f'<graphics passwd="{secrets[2]}"/>'))
+    a.define(
+        guest_xml("web", DISKS["web"], devices=f'<graphics type="vnc" passwd="{secrets[2]}"/>')
+    )
     cluster.protect("web")
-    assert [variables for _, variables in stored(cluster, "b", "web")] == [secrets[0]]
-    (packed,) = cluster["b"].state_dir.glob(f"guests/*/{'?' * 16}/web")
-    bundle = json.loads(packed.read_text())
-    forms = [*secrets, bundle["xml"], bundle["variables"], *bundle["tpm"].values()]
+    assert stored(cluster, "web")[1] == secrets[0]
 
     cluster.command("--report", str(file := tmp_path / "report.tar.gz"))
     with tarfile.open(file) as tar:
         files = {one.name: tar.extractfile(one).read().decode() for one in tar}
     assert '"web"' in files["mdcluster-report/a/cluster.json"]
-    assert [(name, form) for name, text in files.items() for form in forms if form in text] == []
+    assert [(name, form) for name, text in files.items() for form in secrets if form in text] == []
 
 
 def test_no_definition_travels_without_keys(tmp_path):
     with Hypervisors(tmp_path, has_keys=False) as cluster:
         cluster.start_all()
-        assert "only over links with keys" in refusal(cluster, "c", "--failover", "r", "--guest=db")
-        cluster.command("--failover", "r", "--guest=db", "--accept-risk=r")
-        cluster.until_write_on("a", "db")
-        assert not stored(cluster, "b", "db")
+        words = "--failover", "r", "--guest=db", "--accept-risk=r"
+        assert "guests need links with keys" in refusal(cluster, "c", *words)

@@ -1,29 +1,31 @@
-"""A host with a mock of libvirt and a store of bundles, but with no daemon and no agent."""
+"""A host with a mock of libvirt. It stands in for the daemon, the agent and the guest area."""
 
 import os
 
 from mdcluster.core.model.failover import Action
-from mdcluster.failover.guests.copies import BundleCopies, Offer
+from mdcluster.failover.guests.blobs import Blobs
+from mdcluster.failover.guests.bundles import decode
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.part import Guests
 from mdcluster.failover.guests.permits import Permits
-from mdcluster.failover.guests.store import BundleStore
+from mdcluster.failover.guests.pool import Pool
 from mdcluster.failover.guests.virsh import Virsh
 from mdcluster.failover.host.commands import CommandOutcome, Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.records import (
     Assignment,
-    GuestOrder,
     HostSetup,
     Job,
     Mailbox,
     Plan,
+    PoolOrder,
     Progress,
     Spec,
+    StoredBundle,
     VolumeSpec,
 )
-from mdcluster.scheduling.workers import Workers
-from tests.support.mock_libvirt import MockLibvirt, guest_xml
+from mdcluster.metadata.guest_area import digest_of
+from tests.support.mock_libvirt import MockLibvirt, guest_uuid, guest_xml
 
 GUESTS = ("web", "db")
 SPEC = Spec((VolumeSpec("r"),), guests=GUESTS)
@@ -43,60 +45,76 @@ class HostCommands(Commands):
 
 
 class GuestHost(MockLibvirt):
-    """It also stands in for the run that keeps the guests' state."""
+    """`area` has the encoded bundles by UUID. The host stores them as soon as they are noted."""
 
-    def __init__(self, base, name):
+    def __init__(self, base, name, area):
         super().__init__(base / name, name, base / name / "daemon", base / "writes")
         self.state_dir, self.mailbox = self.root / "state", Mailbox(self.root / "daemon")
         self.mailbox.run_dir.mkdir()
         self.mailbox.create()
         self.mailbox.write_lease(1 << 60)
-        self.files, self.store = LibvirtFiles(self.root), BundleStore(self.state_dir, "g")
-        self.copies = BundleCopies(self.state_dir, "g", self.files, Workers(), lambda _: False)
+        self.name, self.files, self.area = name, LibvirtFiles(self.root), area
+        self.blobs = Blobs(self.mailbox.directory)
         self.commands, self.now_ms = HostCommands(self.mailbox.directory, "g"), 1000
         self.kill = os.kill
         self.wrapper = Virsh(self.commands.run, str(self.program))
-        for number, _ in enumerate(GUESTS, 1):
+        for number in range(1, 5):
             self.share_disk(f"/dev/md/r{number}", base / f"disk{number}")
 
     def define_all(self):
         for number, guest in enumerate(GUESTS, 1):
             self.define(guest_xml(guest, f"/dev/md/r{number}"))
 
-    async def pack(self, basis="", epoch=1, taken=()):
-        self.copies.latest = await self.copies.pack(GUESTS, basis, epoch, taken)
-        return self.copies.latest
+    def stored(self, guest):
+        return decode(self.area[guest_uuid(guest)], guest_uuid(guest))
 
-    async def fetch(self, other, digest):
-        await self.copies.take(Offer(await other.copies.offer([digest])), other.copies.encoded)
-
-    def own(self, digest, off=(), epoch=1):
-        """Begin an epoch as the owner, and return its part."""
-        setup = HostSetup("a", True, timeout_ms=60_000, state_dir=str(self.state_dir))
+    def own(self, known=GUESTS, off=(), epoch=1, *, is_import=None):
+        """Begin an epoch as the owner, and return its part. The first owner imports the guests."""
+        setup = HostSetup(self.name, True, timeout_ms=60_000, state_dir=str(self.state_dir))
         setup = setup._replace(virsh_program=str(self.program))
         self.progress = Progress(Job("g", epoch, Action.RUN, SPEC), setup)
-        orders = (GuestOrder("g", epoch, digest, off),)
-        self.mailbox.write(Plan(setup, jobs=(self.progress.job,), guest_orders=orders))
-        Permits(self.mailbox.directory).list_only(GUESTS)
+        is_import = not self.area if is_import is None else is_import
+        order = PoolOrder("g", epoch, known=known, off=off, is_import=is_import)
+        self.mailbox.write(Plan(setup, jobs=(self.progress.job,), pools=(order,)))
+        self.read_area()
+        Permits(self.mailbox.directory).list_only(known)
         return self.part()
 
-    def part(self, guests=GUESTS):
+    def part(self):
         """Return a new part, as the next agent would build it."""
         access = lambda _: self.commands, lambda *x: self.kill(*x), lambda: self.now_ms  # noqa: PLW0108
         host = Host(self.root, self.mailbox, None, *access, None)
-        return Guests(host, self.commands, self, guests)
+        self.pool = Pool(host, self)
+        return Guests(host, self.commands, self, self.pool)
 
-    def note_guests(self, guests):
-        self.progress = self.progress._replace(guests=guests)
+    def note_guests(self, guests, **changes):
+        self.record(guests=guests, **changes)
 
     def record(self, **changes):
         self.progress = self.progress._replace(**changes)
+        for uuid in self.progress.deleted:
+            self.area.pop(uuid, None)
+        self.area |= {x.uuid: self.blobs.get(x.digest) for x in self.progress.guests if x.digest}
+        self.read_area()
+
+    def read_area(self):
+        plan = self.mailbox.plan()
+        bundles = tuple(StoredBundle(uuid, digest_of(data)) for uuid, data in self.area.items())
+        order = plan.pools[0]._replace(turn=plan.jobs[0].assignment.turn, bundles=bundles)
+        if plan.pools != (order,):
+            for data in self.area.values():
+                self.blobs.put(data)
+            self.mailbox.write(plan._replace(pools=(order,)))
 
     def assign(self, turn, duty, peer=""):
         plan = self.mailbox.plan()
         job = plan.jobs[0]._replace(assignment=Assignment(turn, duty, peer))
         self.mailbox.write(plan._replace(jobs=(job,)))
+        self.read_area()
+
+    def note(self, guest):
+        return next(one for one in self.progress.guests if one.name == guest)
 
     @property
     def states(self):
-        return [one.state for one in self.progress.guests]
+        return [self.note(guest).state for guest in self.progress.pool]

@@ -11,7 +11,7 @@ SEPARATOR: Final = "\0"
 """Joins the values of a repeated option, since no argument can contain it."""
 SETTING_OPTIONS: Final = (
     *LIST_OPTIONS,
-    *("mount", "mount-options", "interface", "candidates", "reboot", "no-reboot"),
+    *("mount", "mount-options", "interface", "candidates", "reboot", "no-reboot", "libvirt"),
 )
 
 
@@ -40,6 +40,7 @@ def settings(command: Command) -> dict[str, object]:
         "interface": given.get("interface"),
         "units": _split(given.get("unit"), ","),
         "guests": _guests(given.get("guest")),
+        "libvirt": command.has("libvirt") or None,
         "prefer": _split(given.get("prefer"), ","),
         "candidates": _split(given.get("candidates"), ","),
         "with_arrays": _split(given.get("with-array"), SEPARATOR),

@@ -223,8 +223,10 @@ _FAILOVER_OPTIONS: Final = (
     _failover_setting("unit",
         "with --failover: a service, timer, socket or path unit; repeat it, in starting order",
         "UNIT"),
-    _failover_setting("guest", "with --failover: a libvirt guest; repeat it, in starting order",
-        "NAME", note="a new list replaces the old one; a guest that it leaves out is shut down"),
+    _failover_setting("guest", "with --failover: a guest that starts first; repeat it, in order",
+        "NAME", note="it implies --libvirt. A new list replaces the old one, and shuts no guest "
+        "down. Double a comma in a name"),
+    _failover_setting("libvirt", "with --failover: protect every guest with a disk on its arrays"),
     _failover_setting("address",
         "with --failover: a floating address, such as 192.0.2.10/24; repeatable", "CIDR"),
     _failover_setting("interface", "with --failover: the interface for --address", "NAME",
@@ -542,7 +544,7 @@ OPTIONS_BY_RELEASE: Final = (
     "pull-cables reboot test-storage undrain unit with-array",
     "retry-on-error short-timings what-if",
     "clear-failures cold drop-mount guest",
-    "accept-risk migrate-guest protected-cache volatile-cache",
+    "accept-risk libvirt migrate-guest protected-cache volatile-cache",
 )
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 

@@ -221,10 +221,11 @@ VERB_HELP: Final = {
 
     "failover": _change("--failover ARRAY [options]",
         "--failover data --mount=/srv --unit=nginx --address=192.0.2.10/24",
-        "--failover pool --guest=web --guest=db",
+        "--failover pool --libvirt",
+        "--failover pool --guest=db --guest=web",
         "--failover data --prefer=alpha,beta",
         options="mount mount-options drop-mount unit address interface prefer candidates "
-        "with-array guest reboot no-reboot force accept-risk",
+        "with-array libvirt guest reboot no-reboot force accept-risk",
         text="It checks the candidates first. --force passes over one that is down, and "
         "--accept-risk overrides the findings. A running failover changes in place, and --dry-run "
         "says what would stop or restart.",

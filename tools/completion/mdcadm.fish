@@ -80,7 +80,8 @@ complete -c mdcadm -l mount -d 'with --failover - the mount point, or auto for a
 complete -c mdcadm -l mount-options -d 'with --failover - mount options, as in fstab' -r
 complete -c mdcadm -l drop-mount -d 'with --failover - give up the mount on DIRECTORY; repeatable' -r
 complete -c mdcadm -l unit -d 'with --failover - a service, timer, socket or path unit; repeat it, in starting order' -r
-complete -c mdcadm -l guest -d 'with --failover - a libvirt guest; repeat it, in starting order' -r
+complete -c mdcadm -l guest -d 'with --failover - a guest that starts first; repeat it, in order' -r
+complete -c mdcadm -l libvirt -d 'with --failover - protect every guest with a disk on its arrays'
 complete -c mdcadm -l address -d 'with --failover - a floating address, such as 192.0.2.10/24; repeatable' -r
 complete -c mdcadm -l interface -d 'with --failover - the interface for --address' -r
 complete -c mdcadm -l candidates -d 'with --failover - only these nodes, not all voters' -r

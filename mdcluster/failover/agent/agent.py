@@ -171,7 +171,8 @@ class Agent:
 
         The hook lets a listed guest start only with the agent's permit.
         """
-        guests = {x for spec in self._specs() for x in spec.guests if is_guest_name(x)}
+        held = (name for run in self._live_runs for name in run.progress.guest_names)
+        guests = {*filter(is_guest_name, (*self._plan.guests, *held))}
         if guests != self._listed_guests:
             with suppress(OSError):  # The next tick tries again.
                 Permits(self._host.mailbox.directory).list_only(guests)
@@ -186,7 +187,7 @@ class Agent:
         for failover in jobs.keys() - self._runs.keys():
             self._runs[failover] = Run(self._host, self, Progress(jobs[failover], self._plan.setup))
             self._spawn(self._workers, self._runs[failover].work())
-        lease_ms = self._host.mailbox.lease_ms()
+        lease_ms, pools = self._host.mailbox.lease_ms(), {x.group: x for x in self._plan.pools}
         for failover, run in self._runs.items():
             lost_arrays = self._is_alone and run.progress.setup.is_embedded
             if (
@@ -196,7 +197,7 @@ class Agent:
             ):
                 action = Action.ABORT
             else:
-                run.want(jobs[failover])
+                run.want(jobs[failover], pools.get(failover))
                 action = (
                     jobs[failover].escalated(Action.STOP if self._is_leaving else Action.RUN).action
                 )

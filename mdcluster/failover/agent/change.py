@@ -13,8 +13,7 @@ from itertools import product
 from typing import Final, Protocol
 
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.agent.parts import Selection, parts_of, require_valid
-from mdcluster.failover.guests.duties import GuestKeeper
+from mdcluster.failover.agent.parts import PoolKeeper, Selection, parts_of, require_valid
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.host.systemd import SystemdError, stopped_with
@@ -37,7 +36,7 @@ systemd calls a simple unit active before its program has read its configuration
 """
 
 
-class Running(GuestKeeper, Protocol):
+class Running(PoolKeeper, Protocol):
     def note_own_mounts(self) -> None: ...
 
     async def report_failure(self, detail: str) -> None: ...
@@ -213,8 +212,7 @@ def _staying(change: Change) -> Selection:
     leaving = _only_in(former, change.target, change.adopted)
     points = frozenset(one.mount_point for one in former.mounts) - leaving.points
     units = tuple(unit for unit in former.units if unit not in leaving.units)
-    guests = tuple(guest for guest in former.guests if guest not in leaving.guests)
-    return Selection(False, points, (), units, False, guests)
+    return Selection(False, points, (), units, False, not leaving.has_guests)
 
 
 def _only_in(spec: Spec, other: Spec, adopted: Sequence[str]) -> Selection:
@@ -236,6 +234,6 @@ def _only_in(spec: Spec, other: Spec, adopted: Sequence[str]) -> Selection:
         points=frozenset(again | (ours.keys() - theirs.keys() - {*adopted})),
         addresses=tuple(address for address in spec.addresses if address not in kept),
         units=units,
-        guests=tuple(guest for guest in spec.guests if guest not in other.guests),
+        has_guests=(spec.guests, spec.libvirt) != (other.guests, other.libvirt),
         has_programs=restarts_all or described(spec) != described(other),
     )

@@ -1,9 +1,10 @@
 """The parts that a failover has on this host, and their order."""
 
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
-from mdcluster.failover.guests.duties import GuestKeeper
+from mdcluster.failover.guests.notes import GuestKeeper
 from mdcluster.failover.guests.part import Guests
+from mdcluster.failover.guests.pool import Pool
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.mount_order import in_order
@@ -27,7 +28,11 @@ class Selection(NamedTuple):
     addresses: tuple[str, ...]
     units: tuple[str, ...]
     has_programs: bool
-    guests: tuple[str, ...]
+    has_guests: bool
+
+
+class PoolKeeper(GuestKeeper, Protocol):
+    pool: Pool
 
 
 def require_valid(host: Host, setup: HostSetup, spec: Spec) -> None:
@@ -36,7 +41,7 @@ def require_valid(host: Host, setup: HostSetup, spec: Spec) -> None:
 
 
 def parts_of(
-    host: Host, commands: Commands, run: GuestKeeper, selection: Selection | None = None
+    host: Host, commands: Commands, run: PoolKeeper, selection: Selection | None = None
 ) -> list[ServicePart]:
     """Return a failover's parts, such as its mounts, addresses and units, in their starting order.
 
@@ -48,7 +53,7 @@ def parts_of(
     if not progress.devices:
         return []
     points = frozenset(one.mount_point for one in spec.mounts)
-    chosen = selection or Selection(True, points, spec.addresses, spec.units, True, spec.guests)
+    chosen = selection or Selection(True, points, spec.addresses, spec.units, True, True)
     if not setup.is_embedded:
         if spec.layers and chosen.has_layers:
             parts.append(Layers(host, commands, setup, spec))
@@ -64,8 +69,8 @@ def parts_of(
         parts += [Programs(commands, progress)] if chosen.has_programs else []
     elif chosen.units:
         parts.append(Units(host, commands, progress, chosen.units))
-    if chosen.guests:
-        parts.append(Guests(host, commands, run, chosen.guests))
+    if spec.runs_guests and chosen.has_guests:
+        parts.append(Guests(host, commands, run, run.pool))
     return parts
 
 

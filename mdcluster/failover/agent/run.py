@@ -25,9 +25,17 @@ from mdcluster.failover.agent.phases import (
     RunPhase,
     steering_event,
 )
+from mdcluster.failover.guests.pool import Pool
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.host.systemd import SystemdError, triggers_of
-from mdcluster.failover.model.records import GuestProgress, HostSetup, Job, Progress, Spec
+from mdcluster.failover.model.records import (
+    GuestProgress,
+    HostSetup,
+    Job,
+    PoolOrder,
+    Progress,
+    Spec,
+)
 from mdcluster.failover.parts.part import PartError, ServicePart
 from mdcluster.failover.parts.programs import NotBegunError, Programs
 from mdcluster.failover.parts.units import Units
@@ -69,10 +77,12 @@ class Run:
         self.progress = progress
         self.stop_error = ""
         self.wake = asyncio.Event()
+        self.pool = Pool(host, self)
         self._host, self._supervisor = host, supervisor
         self._commands = host.commands_of(progress.job.group)
         self._phase = RunPhase.DOWN if progress.state is ServiceState.DOWN else RunPhase.NEW
         self._wanted = progress.job
+        self._pool_order: PoolOrder | None = None
         self._stopping_since_ms: int | None = None
         self._interruptible: asyncio.Task[float] | None = None
         self._failures = _StopFailures(None, 0, 0)
@@ -85,14 +95,17 @@ class Run:
     def is_down(self) -> bool:
         return self._phase is RunPhase.DOWN
 
-    def want(self, job: Job) -> None:
+    def want(self, job: Job, pool_order: PoolOrder | None = None) -> None:
         """Remember `job` and wake the loop in `work`, if the job has newer services or gives this
-        host a different role in a live migration.
+        host a different role in a live migration, or if the guest area has changed.
 
         The failover changes to the newer services only after the present ones have been started.
         """
         if job.revision > self._wanted.revision or job.assignment != self._wanted.assignment:
             self._wanted = job
+            self.wake.set()
+        if pool_order != self._pool_order:
+            self._pool_order = pool_order
             self.wake.set()
 
     def steer(self, action: Action, setup: HostSetup, known_lease_ms: int = 0) -> None:
@@ -127,13 +140,15 @@ class Run:
         if self.progress.job.action is Action.RUN:
             self._update(fault=fault or "")
 
-    def note_guests(self, guests: tuple[GuestProgress, ...]) -> None:
-        self._update(guests=guests)
+    def note_guests(self, guests: tuple[GuestProgress, ...], **changes: Any) -> None:
+        self._update(guests=guests, **changes)
 
     async def other_users(self) -> list[str]:
         if not self.progress.is_started:  # fsck, mount and cryptsetup would be among them.
             return []
-        parts = (part for part in self._parts() if isinstance(part, OtherUsers))
+        # The parts are built anew, because guests may have joined since.
+        built = parts_of(self._host, self._commands, self)
+        parts = (part for part in built if isinstance(part, OtherUsers))
         return [name for part in parts for name in await part.names()]
 
     def _change_course(self, before: RunPhase) -> None:
@@ -228,6 +243,12 @@ class Run:
 
         Each step returns the delay before the next one. Setting `wake` ends that delay early.
         """
+        async with asyncio.TaskGroup() as tasks:
+            watch = tasks.create_task(self.pool.watch(self.wake.set))
+            await self._take_steps()
+            watch.cancel()
+
+    async def _take_steps(self) -> None:
         while not self.is_down:
             self.wake.clear()
             if self._phase in (RunPhase.STOPPING, RunPhase.KILLING):

@@ -1,20 +1,21 @@
-"""A failover's libvirt guests: their start, stop and migration, and the copying of their files.
+"""A failover's libvirt guests: their start, stop and migration, and the storing of their files.
 
-A *bundle* holds one guest's definition, UEFI variables and TPM state. A *set* has a bundle for each
-guest of a failover, and is named by the *digest* of its definitions. A *standby* is a
-candidate that is not the owner.
+A *bundle* holds one guest's definition, UEFI variables and TPM state. The bundles lie in the *guest
+area* of the failover's first array, and the guests that have one are the failover's *pool*. A
+*standby* is a candidate that is not the owner.
 
-* The failover agent starts, watches and stops the guests (`part.py`). `reactions.py` decides what
-  to do about a guest's condition, and `last_stop.py` reads from the log why a guest has stopped.
-  `permits.py` tells libvirt's hook which guests may start or arrive.
+* The failover agent starts, watches and stops the guests (`part.py`), and has a record of each
+  (`notes.py`). `reactions.py` decides what to do about a guest's condition, and `last_stop.py`
+  reads why a guest has stopped. `permits.py` tells libvirt's hook which guests may start.
+* The agent keeps the guest area and libvirt equal (`pool.py`). `local.py` finds libvirt's guests,
+  `packing.py` and `running_devices.py` make their bundles, and `bundles.py` defines the format.
+  `receipts.py` recognises the files of an earlier run. The daemon reads and writes the area
+  (`handlers/failover/pools.py`), and exchanges the bundles with the agent through `blobs.py`.
 * The agent also carries out a live migration (`duties.py`). `obstacles.py` finds the reasons
   against one, `sending.py` moves one guest, and `departure.py` notices when that guest has left.
 * `unmanaged.py` migrates a guest that has no failover, for `mdcadm --migrate-guest`.
-* The daemon gives every candidate the current bundles (`handlers/failover/bundle_exchange.py`).
-  `copies.py` compares and fetches them, `packing.py` converts between them and libvirt's files,
-  `store.py` keeps them on disk, and `bundles.py` defines their format.
-* The daemon also checks that the guests could start on this host
-  (`handlers/failover/guest_checks.py`, with `checks.py`, `memory.py` and `safeguards.py`).
+* The daemon checks that the guests could start on this host (`handlers/failover/guest_checks.py`,
+  with `imports.py`, `checks.py`, `memory.py` and `safeguards.py`).
 * `virsh.py`, `libvirt_files.py`, `domain.py` and `processes.py` give access to libvirt and QEMU.
 
 `core/rules/failover/migration.py` steers a migration, and `core/rules/failover/guests.py` keeps the

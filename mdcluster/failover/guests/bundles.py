@@ -1,83 +1,50 @@
 """A guest's bundle: all that it needs to start on another host, apart from its disks.
 
-A bundle is one JSON text, on disk and on the network. It holds no paths, so a received one cannot
-choose where its files go. `decode` checks every name and size.
+An encoded bundle is the same blob in the guest area and between agent and daemon. It holds no
+paths, so it cannot choose where its files go. `decode` checks every name and size.
 """
 
-import base64
-import hashlib
-import json
 import re
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from functools import cached_property
+from typing import Final
+from xml.sax.saxutils import escape
 
-from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
+import msgpack  # type: ignore[import-untyped]
 
-ENCODED_MAX_BYTES: Final = 700_000
-"""The limit on an encoded bundle, which must fit into the result of one remote call."""
+from mdcluster.failover.guests.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
+from mdcluster.metadata.guest_area import BLOB_BYTES_MAX
+
+FORMAT: Final = 2
 FILE_MAX_BYTES: Final = 65 << 20
 """The limit on an uncompressed file. An ARM guest's UEFI variables have 64 MiB, mostly zeros."""
 TPM_FILE_MAX_BYTES: Final = 1 << 20
 TPM_FILES_MAX: Final = 16
 TPM_FILE: Final = re.compile(r"(tpm2|tpm1\.2)/\w[\w.-]{0,63}", re.ASCII)
-DIGEST: Final = re.compile(r"[0-9a-f]{16}")
 
 
-class Stamp(NamedTuple):
-    """The version of a guest's bundle, which holds its definition, UEFI variables and TPM state.
-    The higher stamp marks the newer bundle.
+@dataclass(frozen=True)
+class Bundle:
+    """The variables and the TPM's files are compressed, since they stay in memory."""
 
-    The epoch, from `stamp_epoch`, is compared first, so a later owner's bundle wins, whatever the
-    hosts' clocks say. The serial is a time in milliseconds that rises with each bundle.
-    """
-
-    epoch: int = 0  # see `stamp_epoch`
-    serial: int = 0
-
-
-def stamp_epoch(last_join_epoch: int, *, is_alone: bool) -> int:
-    """Return the `Stamp.epoch` for the bundles that a host packs, so that they count as newer than
-    those of the failover's earlier owners.
-
-    `last_join_epoch` is that of the failover's first array, and rises whenever a node starts the
-    array. During a live migration, two hosts have the arrays. The one that keeps them (`is_alone`)
-    gets a higher epoch than the other, even if the other started them later.
-    """
-    return 2 * last_join_epoch + (1 if is_alone else 0)
-
-
-@dataclass(frozen=True, slots=True)
-class Contents:
-    """A guest's definition, UEFI variables and TPM state.
-
-    The variables and the TPM's files are compressed, since they stay in the daemon's locked memory.
-    """
-
-    xml: str
+    author: str  # the node on which the guest last ran, or on which its disks were last changed
+    xml: str  # libvirt's definition; empty for a transient guest
+    running_xml: str = ""  # with the devices that the guest runs with, if those are not in `xml`
     variables: bytes = b""  # empty if the guest has none
     tpm: Mapping[str, bytes] = field(default_factory=dict)
+    is_stub: bool = False  # The guest area had no room, so this has only the guest's name and UUID.
 
-
-@dataclass(frozen=True, slots=True)
-class Bundle:
-    stamp: Stamp
-    contents: Contents
-
-    @property
+    @cached_property
     def domain(self) -> Domain:
-        return parse_domain(self.contents.xml)
+        """The guest as it is to start."""
+        return parse_domain(self.running_xml or self.xml)
 
-
-def digest_of(bundles: Iterable[Bundle]) -> str:
-    """Return the digest that names a set of bundles.
-
-    The digest covers the guests' definitions, but not their UEFI variables and TPM state, which
-    change often.
-    """
-    definitions = sorted(one.contents.xml for one in bundles)
-    return hashlib.sha256(json.dumps(definitions).encode()).hexdigest()[:16]
+    def stub(self) -> "Bundle":
+        name, uuid = escape(self.domain.name), self.domain.uuid
+        xml = f"<domain><name>{name}</name><uuid>{uuid}</uuid><memory>0</memory></domain>"
+        return Bundle(self.author, xml, is_stub=True)
 
 
 def expanded(data: bytes, bytes_max: int = FILE_MAX_BYTES) -> bytes:
@@ -91,49 +58,54 @@ def expanded(data: bytes, bytes_max: int = FILE_MAX_BYTES) -> bytes:
     return plain
 
 
-def encode(bundle: Bundle) -> str:
-    contents = bundle.contents
+def encode(bundle: Bundle) -> bytes:
     record = {
-        "stamp": bundle.stamp,
-        "xml": _text(zlib.compress(contents.xml.encode())),
-        "variables": _text(contents.variables),
-        "tpm": {name: _text(data) for name, data in contents.tpm.items()},
+        "format": FORMAT,
+        "author": bundle.author,
+        "xml": zlib.compress(bundle.xml.encode()),
+        "running_xml": zlib.compress(bundle.running_xml.encode()),
+        "variables": bundle.variables,
+        "tpm": dict(bundle.tpm),
+        "is_stub": bundle.is_stub,
     }
-    if len(text := json.dumps(record)) > ENCODED_MAX_BYTES:
-        limit = f"{ENCODED_MAX_BYTES // 1000} kB"
+    data: bytes = msgpack.packb(record)
+    if len(data) > BLOB_BYTES_MAX:
+        limit = f"{BLOB_BYTES_MAX // 1000} kB"
         raise GuestError(f"its definition, UEFI variables and TPM state exceed {limit} when packed")
-    return text
+    return data
 
 
-def decode(text: object, guest: str) -> Bundle:
-    try:
-        if not isinstance(text, str) or len(text) > ENCODED_MAX_BYTES:
-            raise ValueError
-        record = json.loads(text)
-        xml = expanded(_data(record["xml"]), TPM_FILE_MAX_BYTES).decode()
-        tpm = {name: _data(data) for name, data in record["tpm"].items()}
-        bundle = Bundle(
-            parse_stamp(record["stamp"]), Contents(xml, _data(record["variables"]), tpm)
-        )
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
-        raise GuestError("its bundle is damaged") from None
-    if len(tpm) > TPM_FILES_MAX or not all(map(TPM_FILE.fullmatch, tpm)):
+def decode(data: bytes, uuid: str) -> Bundle:
+    match _unpacked(data):
+        case {
+            "format": int(version),
+            "author": str(author),
+            "xml": bytes(xml),
+            "running_xml": bytes(running_xml),
+            "variables": bytes(variables),
+            "tpm": dict(tpm),
+            "is_stub": bool(is_stub),
+        } if version == FORMAT:
+            bundle = Bundle(author, _text(xml), _text(running_xml), variables, tpm, is_stub)
+        case _:
+            raise GuestError("its bundle is damaged, or from a later version")
+    files = (isinstance(x, bytes) and TPM_FILE.fullmatch(str(name)) for name, x in tpm.items())
+    if len(tpm) > TPM_FILES_MAX or not all(files):
         raise GuestError("its bundle has files that belong to no TPM")
-    if bundle.domain.name != guest:
+    defined = parse_domain(bundle.xml) if bundle.xml else bundle.domain
+    if {(x.uuid, x.name) for x in (defined, bundle.domain)} != {(uuid, defined.name)}:
         raise GuestError("its bundle defines another guest")
+    if not defined.name or "/" in defined.name:
+        raise GuestError("its bundle has a name that libvirt does not allow")
     return bundle
 
 
-def parse_stamp(value: Any) -> Stamp:
-    """Return the stamp for a JSON list of two integers. Raise ValueError for any other value."""
-    if not isinstance(value, list) or [type(one) for one in value] != [int, int]:
-        raise ValueError("this is not a stamp")
-    return Stamp(*value)
+def _unpacked(data: bytes) -> object:
+    try:
+        return msgpack.unpackb(data)
+    except (ValueError, msgpack.UnpackException):
+        return None
 
 
 def _text(data: bytes) -> str:
-    return base64.b64encode(data).decode()
-
-
-def _data(text: str) -> bytes:
-    return base64.b64decode(text, validate=True)
+    return expanded(data, XML_MAX_BYTES).decode(errors="replace")

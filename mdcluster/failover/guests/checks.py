@@ -11,10 +11,8 @@ from xml.etree import ElementTree
 from mdcluster.failover.guests.domain import (
     Domain,
     GuestDisk,
-    GuestError,
     Source,
     SourceKind,
-    parse_domain,
 )
 from mdcluster.failover.guests.libvirt_files import VARIABLES_DIRECTORY, LibvirtFiles
 from mdcluster.failover.guests.locations import Location, Locator
@@ -190,12 +188,6 @@ def _host_problems(
             yield Blocker(
                 f"{name} needs libvirt's secret {secret}; add it with virsh secret-define"
             )
-    with suppress(GuestError):
-        if parse_domain(files.definition(name)).uuid != domain.uuid:
-            yield Blocker(f"another guest is also called {name}; rename it with virsh domrename")
-    if old := files.other_name(domain):
-        cure = f"run virsh domrename {quote(old)} {quote(name)}"
-        yield Blocker(f"{name} is still defined here as {old}; {cure}")
     is_on_md = any(one.source.startswith("/dev/md") for one in domain.disks)
     if is_on_md and has_obstructive_hook(files.root):
         yield Blocker(f"libvirt's hook is too old to let a failover start {name}; install it again")

@@ -14,10 +14,11 @@ of this is true:
 import logging
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from mdcluster.core.model.failover import Duty, GuestState
 from mdcluster.failover.guests import obstacles
+from mdcluster.failover.guests.notes import GuestKeeper, assignment_of
 from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.processes import GuestProcesses
 from mdcluster.failover.guests.sending import GuestMigration, MigrationResult, Place
@@ -25,22 +26,9 @@ from mdcluster.failover.guests.virsh import State, Virsh, VirshError
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.host.lvm_locks import groups_of
-from mdcluster.failover.model.records import Assignment, DutyProgress, GuestProgress, Progress
+from mdcluster.failover.model.records import Assignment, DutyProgress
 
 log = logging.getLogger("mdcluster.daemon")
-
-
-class GuestKeeper(Protocol):
-    """The methods with which the failover agent saves its record of a failover and its guests, for
-    the daemon to read and for a restarted agent to continue from. `Run` implements them."""
-
-    progress: Progress
-
-    def note_guests(self, guests: tuple[GuestProgress, ...]) -> None: ...
-
-    def record(self, **changes: Any) -> None:
-        """Set these fields of `progress`, the agent's record of the failover, and save it. Raise
-        `PartError` if it cannot be saved."""
 
 
 class Duties:
@@ -57,17 +45,7 @@ class Duties:
 
     @property
     def assignment(self) -> Assignment:
-        """This host's task in a live migration, from the daemon's latest order for the failover.
-
-        It has a duty (such as to send or receive the guests), the turn that numbers that duty, and
-        the peer. Without an order, the duty is `SHARE`: to keep the guests and start none. The
-        orders are read anew each time, since a step can take minutes.
-        """
-        job = self._keeper.progress.job
-        orders = (one for one in self._host.mailbox.plan().jobs if one[:2] == job[:2])
-        return next(
-            orders, job._replace(assignment=Assignment(self._saved.turn, Duty.SHARE))
-        ).assignment
+        return assignment_of(self._host, self._keeper)
 
     @property
     def _saved(self) -> DutyProgress:
@@ -75,7 +53,7 @@ class Duties:
 
     @property
     def _guests(self) -> Sequence[str]:
-        return self._keeper.progress.job.spec.guests
+        return self._keeper.progress.guest_names
 
     def _save(self, **changes: Any) -> None:
         if (changed := self._saved._replace(**changes)) != self._saved:
@@ -90,6 +68,10 @@ class Duties:
         never resumed. Raise `VirshError` if libvirt prevents that.
         """
         if assignment.duty is not Duty.ALONE:
+            arrays = self._keeper.progress.job.spec.arrays
+            for array in arrays:
+                self._permits.give(array, GuestMark.SHARED)
+            self._permits.withdraw(arrays, GuestMark.TAKES_GUESTS)
             self._permits.withdraw(self._guests, GuestMark.MAY_START)
         if self._saved.guest:
             guest = self._saved.guest

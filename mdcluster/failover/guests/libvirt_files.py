@@ -37,13 +37,6 @@ class LibvirtFiles:
         text = _read_text(self.definition_file(guest))
         return text[max(text.find("<domain "), 0) :]  # A warning against edits comes first.
 
-    def other_name(self, domain: Domain) -> str | None:
-        """Return the name of another definition with this guest's UUID, or None."""
-        for path in sorted(self.definition_file(domain.name).parent.glob("*.xml")):
-            if path.stem != domain.name and f"<uuid>{domain.uuid}</uuid>" in _read_text(path):
-                return path.stem
-        return None
-
     def live_domain(self, guest: str) -> Domain | None:
         """Return a running guest's present definition, with any hot-plugged devices.
 

@@ -82,7 +82,7 @@ async def of_guests(host: Host, commands: Commands, progress: Progress, peer: st
     files = LibvirtFiles(host.root / setup.libvirt_root.lstrip("/"))
     try:
         states = await here.states()
-        own = {x: states[x] for x in spec.guests if x in states and states[x].is_active}
+        own = {x: states[x] for x in progress.guest_names if x in states and states[x].is_active}
         if (problem := of_states(own)) or not own:
             return problem
         read = partial(_running, files, own, spec)

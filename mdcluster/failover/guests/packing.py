@@ -1,9 +1,6 @@
 """Copies between libvirt's files and bundles. All calls block.
 
-* Only current files are packed: those of a guest that runs here, or those that are at least as new
-  as the stored bundle. So the files that an earlier run has left on a host never spread.
-* Current files are never overwritten. A restore only adds those that are missing.
-* A missing file never replaces a stored one, since libvirt would create a blank one in its place.
+A missing file never replaces a stored one, since libvirt would create a blank one in its place.
 """
 
 import os
@@ -11,7 +8,7 @@ import shutil
 import time
 import zlib
 from collections.abc import Iterator
-from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -21,99 +18,90 @@ from mdcluster.failover.guests.bundles import (
     TPM_FILE_MAX_BYTES,
     TPM_FILES_MAX,
     Bundle,
-    Contents,
-    Stamp,
     expanded,
 )
-from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
+from mdcluster.failover.guests.domain import Domain, GuestError
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.store import BundleStore, write_private
-from mdcluster.host.files import read_bounded, sync_dir
+from mdcluster.failover.guests.local import LocalGuest, version_of
+from mdcluster.failover.guests.running_devices import carried_over, running_xml
+from mdcluster.host.files import Sync, read_bounded, replace_file, sync_dir
 
 READINGS_MAX: Final = 10
-SETTLE_S: Final = 0.05
+SETTLE_S: Final = 0.02
 """The delay between two readings of a guest's files. It exceeds their timestamps' resolution."""
 
 
-class _Reading(NamedTuple):
-    contents: Contents
-    domain: Domain
-    versions: object
+class _State(NamedTuple):
+    variables: bytes
+    tpm: dict[str, bytes]
 
 
 class Packer:
-    """Packs the definition, UEFI variables and TPM state of each of a failover's guests into a
-    bundle. It reads a guest's files again only if they have changed."""
+    """Packs guests into bundles. It reads a guest's files again only if they have changed."""
 
-    def __init__(self, files: LibvirtFiles, store: BundleStore) -> None:
-        self._files, self._store = files, store
-        self._readings: dict[str, _Reading] = {}
+    def __init__(self, files: LibvirtFiles, node: str) -> None:
+        self._files, self._node = files, node
+        self._readings: dict[str, tuple[object, _State]] = {}
+        self._merged: dict[str, tuple[LocalGuest, str]] = {}
 
-    def pack(self, guest: str, stored: Bundle | None, epoch: int, *, is_home: bool) -> Bundle:
-        """Return a bundle of the guest's definition, UEFI variables and TPM state on this host, or
-        `stored` if that is up to date.
+    def pack(self, guest: LocalGuest, before: Bundle | None, *, is_off: bool = False) -> Bundle:
+        """Return the bundle of a guest on this host, whose last one is `before`.
 
-        The files count only if `is_home` is set, or if they are at least as new as `stored`. They
-        make a new bundle if they differ from `stored`, or if `is_home` is set and `stored` is from
-        another host or from before `epoch` (see `stamp_epoch`). The caller must store the result.
-        Raise `GuestError` if there are neither such files nor a stored bundle.
-
-        `is_home` says that the guest runs here, or that a command takes its files from this host.
+        A guest that does not run keeps the devices that it last ran with, until it is shut down on
+        purpose (`is_off`) or those of its definition are edited.
         """
-        applied = self._store.applied(guest)
-        is_current = is_home or (stored is not None and is_applied(applied, stored))
-        if not (is_current and (contents := self._settled_contents(guest))):
-            if stored is None:
-                raise GuestError("it is not defined on this host; see virsh list --all")
-            return stored
-        latest = max(applied or Stamp(), stored.stamp if stored else Stamp())
-        if stored:
-            contents = _completed(contents, stored)
-            # A guest that runs on a new host outdates its files on the former one, and all that the
-            # former one has not passed on.
-            has_moved = is_home and (stored.stamp.epoch < epoch or not is_applied(applied, stored))
-            if stored.contents == contents and not has_moved:
-                return stored
-        serial = max(latest.serial + 1, time.time_ns() // 1_000_000)
-        stamp = Stamp(max(latest.epoch, epoch), serial)
-        self._store.set_applied(guest, stamp)  # This comes first, or a start would restore it.
-        return Bundle(stamp, contents)
+        variables, tpm = self._settled_state(guest.domain)
+        bundle = Bundle(self._node, guest.xml, self._running_xml(guest), variables, tpm)
+        if before is None or before.is_stub:
+            return bundle
+        bundle = replace(bundle, variables=variables or before.variables, tpm=tpm or before.tpm)
+        if not guest.is_running:
+            if not is_off:
+                xml = carried_over(before.running_xml, before.xml, guest.xml)
+                bundle = replace(bundle, running_xml=xml)
+            if writable_disks(bundle.domain) <= writable_disks(before.domain):
+                bundle = replace(bundle, author=before.author)
+        return before if bundle == before else bundle
 
-    def _settled_contents(self, guest: str) -> Contents | None:
-        """Return the guest's definition and files, or None if the guest is not defined here.
+    def directories(self, domain: Domain) -> Iterator[Path]:
+        """Yield the directories that change with the guest's UEFI variables and TPM state."""
+        if variables := self._files.variables_file(domain):
+            yield variables.parent
+        yield from self._files.tpm_directory(domain).glob("tpm*")
+
+    def _running_xml(self, guest: LocalGuest) -> str:
+        known, xml = self._merged.get(guest.domain.uuid, (None, ""))
+        if known is not guest:
+            xml = running_xml(guest.xml, guest.status) if guest.is_running else ""
+            self._merged[guest.domain.uuid] = guest, xml
+        return xml
+
+    def _settled_state(self, domain: Domain) -> _State:
+        """Return the guest's UEFI variables and TPM state.
 
         The firmware and the TPM write at any time, so the files are read until two readings agree.
-        If they never do, return the last settled contents of this definition, or raise `GuestError`
-        if there are none.
+        If they never do, return the last settled state, or raise `GuestError` if there is none.
         """
-        if not (xml := self._files.definition(guest)):
-            return None
-        known = self._readings.get(guest)
-        if known and (known.contents.xml, known.versions) == (xml, self._versions(known.domain)):
-            return known.contents
-        domain, earlier = parse_domain(xml), None
+        known_versions, known = self._readings.get(domain.uuid, (None, None))
+        earlier = None
         for _ in range(READINGS_MAX):
             versions = self._versions(domain)
-            if (contents := self._read(xml, domain)) == earlier:
-                self._readings[guest] = _Reading(contents, domain, versions)
-                return contents
-            earlier = contents
+            if known and versions == known_versions:
+                return known
+            if (state := self._read(domain)) == earlier or not any(state):
+                self._readings[domain.uuid] = versions, state
+                return state
+            earlier = state
             time.sleep(SETTLE_S)
-        # The next round tries again. A busy TPM must not hold up the other guests meanwhile.
-        if known and known.contents.xml == xml:
-            return known.contents
-        raise GuestError("its UEFI variables or its TPM state keep changing; try again")
+        if known:  # The next round tries again. A busy TPM must not hold up a new definition.
+            return known
+        raise GuestError("its UEFI variables or its TPM state keep changing")
 
     def _versions(self, domain: Domain) -> object:
-        found = []
-        for path in (self._files.variables_file(domain), *_tpm_files(self._files, domain)):
-            with suppress(FileNotFoundError):
-                if path:
-                    status = path.lstat()
-                    found.append((path, status.st_ino, status.st_size, status.st_ctime_ns))
-        return found
+        paths = self._files.variables_file(domain), *_tpm_files(self._files, domain)
+        return [(path, version_of(path)) for path in paths if path]
 
-    def _read(self, xml: str, domain: Domain) -> Contents:
+    def _read(self, domain: Domain) -> _State:
         variables, directory = self._files.variables_file(domain), self._files.tpm_directory(domain)
         tpm = {
             str(path.relative_to(directory)): data
@@ -122,11 +110,11 @@ class Packer:
         }
         if len(tpm) > TPM_FILES_MAX:
             raise GuestError(f"{directory} has more files than a TPM needs; remove the others")
-        return Contents(xml, _compressed(variables, FILE_MAX_BYTES) if variables else b"", tpm)
+        return _State(_compressed(variables, FILE_MAX_BYTES) if variables else b"", tpm)
 
 
-def is_applied(applied: Stamp | None, bundle: Bundle) -> bool:
-    return applied is not None and applied >= bundle.stamp
+def writable_disks(domain: Domain) -> set[str]:
+    return {one.source for one in domain.disks if not one.is_readonly}
 
 
 def restore_state(files: LibvirtFiles, bundle: Bundle, *, only_missing: bool) -> None:
@@ -135,17 +123,17 @@ def restore_state(files: LibvirtFiles, bundle: Bundle, *, only_missing: bool) ->
     With `only_missing`, existing variables are kept, and so is the whole TPM state if any of its
     files exists. libvirt sets the files' owners when it starts the guest.
     """
-    domain, contents = bundle.domain, bundle.contents
+    domain = bundle.domain
     path = files.variables_file(domain)
-    if path and contents.variables and not (only_missing and path.exists()):
+    if path and bundle.variables and not (only_missing and path.exists()):
         path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         parent = path.parent.stat()
-        write_private(path, expanded(contents.variables), (parent.st_uid, parent.st_gid))
-    if contents.tpm and not (only_missing and any(_tpm_files(files, domain))):
-        _replace_tpm(files.tpm_directory(domain), contents)
+        _write_private(path, expanded(bundle.variables), (parent.st_uid, parent.st_gid))
+    if bundle.tpm and not (only_missing and any(_tpm_files(files, domain))):
+        _replace_tpm(files.tpm_directory(domain), bundle)
 
 
-def _replace_tpm(directory: Path, contents: Contents) -> None:
+def _replace_tpm(directory: Path, bundle: Bundle) -> None:
     """Replace the whole directory, since an old file of volatile state would be loaded too."""
     staged = directory.with_name(f".{directory.name}.staged")
     shutil.rmtree(staged, ignore_errors=True)
@@ -153,9 +141,9 @@ def _replace_tpm(directory: Path, contents: Contents) -> None:
         if not one.exists():
             one.mkdir(parents=True)
             one.chmod(0o711)  # swtpm runs as another user, who must pass through.
-    for name, data in contents.tpm.items():
+    for name, data in bundle.tpm.items():
         (staged / name).parent.mkdir(mode=0o700, exist_ok=True)
-        write_private(staged / name, expanded(data, TPM_FILE_MAX_BYTES))
+        _write_private(staged / name, expanded(data, TPM_FILE_MAX_BYTES))
     sync_dir(staged)
     if os.path.lexists(directory):
         shutil.rmtree(directory)
@@ -163,11 +151,9 @@ def _replace_tpm(directory: Path, contents: Contents) -> None:
     sync_dir(directory.parent)
 
 
-def _completed(contents: Contents, stored: Bundle) -> Contents:
-    old = stored.contents
-    if contents.xml != old.xml and parse_domain(contents.xml).uuid != stored.domain.uuid:
-        return contents
-    return Contents(contents.xml, contents.variables or old.variables, contents.tpm or old.tpm)
+def _write_private(path: Path, data: bytes, owner: tuple[int, int] | None = None) -> None:
+    staged = f".mdcluster.{os.getpid()}"
+    replace_file(path, data, Sync.ALL, mode=0o600, owner=owner, staged_name=staged)
 
 
 def _tpm_files(files: LibvirtFiles, domain: Domain) -> Iterator[Path]:
@@ -182,5 +168,5 @@ def _compressed(path: Path, bytes_max: int) -> bytes:
     except FileNotFoundError:
         return b""
     if len(data) > bytes_max:
-        raise GuestError(f"{path} is too large to be copied to the other hosts")
+        raise GuestError(f"{path} is too large to be stored on the array")
     return zlib.compress(data)

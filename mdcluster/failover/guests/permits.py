@@ -13,6 +13,9 @@ class GuestMark(StrEnum):
     MAY_START = "may-start"
     MAY_ARRIVE = "may-arrive"  # by a live migration
     ARRIVING = "arriving"  # The hook writes this one, to tell an arrival from a plain start.
+    # These two are given to an array's name. They concern the guests that are not listed yet.
+    TAKES_GUESTS = "takes-guests"
+    SHARED = "shared"  # Another host has the array too.
 
 
 class Permits:
@@ -23,6 +26,9 @@ class Permits:
         if not (path := self._directory / f"{guest}.{mark}").exists():
             self._directory.mkdir(exist_ok=True)
             path.touch()
+
+    def has(self, guest: str, mark: GuestMark) -> bool:
+        return (self._directory / f"{guest}.{mark}").exists()
 
     def revoke(self, guests: Collection[str]) -> None:
         self.withdraw(guests, GuestMark.MAY_START)
@@ -40,5 +46,6 @@ class Permits:
         for path in self._directory.glob(f"*.{GuestMark.LISTED}"):
             if path.stem not in guests:
                 path.unlink()
+                self.revoke([path.stem])
         for guest in guests:
             self.give(guest, GuestMark.LISTED)

@@ -57,5 +57,5 @@ def statuses_of(run: Progress) -> tuple[GuestStatus, ...]:
     return tuple(
         GuestStatus(one.name, one.state, clipped(one.detail))
         for one in run.guests
-        if one.name in run.job.spec.guests and (one.detail or one.state is not GuestState.UNSTARTED)
+        if one.detail or one.state is not GuestState.UNSTARTED
     )

@@ -1,8 +1,6 @@
 """Queries to systemd, and the runtime unit files that tie a failover's units to its owner."""
 
 import asyncio
-import ctypes
-import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -10,6 +8,7 @@ from typing import Final
 
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.host.commands import Commands
+from mdcluster.failover.host.directory_watch import DirectoryWatch
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.names import (
     DAEMON_UNIT,
@@ -25,7 +24,6 @@ from mdcluster.host.files import Sync, replace_file
 
 _HEADER: Final = "# Written by mdclusterd --run-failover.\n[Unit]\n"
 _DROP_IN: Final = "mdcluster-failover.conf"
-_IN_CREATE_DELETE_MOVED_TO: Final = 0x100 | 0x200 | 0x80
 
 Properties = dict[str, str]
 
@@ -99,16 +97,7 @@ async def is_shutting_down(commands: Commands) -> bool:
 
 def watch_units(root: Path, on_change: Callable[[], None]) -> None:
     """Call back when any unit starts or ends. systemd does not promise this, so also poll."""
-    libc = ctypes.CDLL(None)
-    if (fd := libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)) < 0:
-        return
-
-    def on_readable() -> None:
-        os.read(fd, 1 << 16)
-        on_change()
-
-    libc.inotify_add_watch(fd, bytes(root / "run/systemd/units"), _IN_CREATE_DELETE_MOVED_TO)
-    asyncio.get_running_loop().add_reader(fd, on_readable)
+    DirectoryWatch(on_change).add([root / "run/systemd/units"])
 
 
 class UnitFiles:

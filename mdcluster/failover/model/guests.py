@@ -21,12 +21,11 @@ class Draft(NamedTuple):
     services: Services
     source: NodeId  # the node on which new guests are defined
     candidates: tuple[NodeId, ...]
-    definitions: str  # '' asks the source to pack the guests
-    force: bool
+    is_import: bool  # The failover has no guests yet, and takes all of the source's.
+    definitions: tuple[str, ...] = ()  # of the guests that come from the source, without passwords
 
 
 class PreparedGuests(NamedTuple):
-    definitions: str
     problems: tuple[tuple[str, ...], ...]  # for each of the draft's candidates
 
 

@@ -69,7 +69,12 @@ class Spec(NamedTuple):
     units: tuple[str, ...] = ()
     layers: tuple[Layer, ...] = ()
     more_addresses: tuple[str, ...] = ()
-    guests: tuple[str, ...] = ()
+    guests: tuple[str, ...] = ()  # those that start first
+    libvirt: bool = False
+
+    @property
+    def runs_guests(self) -> bool:
+        return self.libvirt or bool(self.guests)
 
     @property
     def arrays(self) -> tuple[str, ...]:
@@ -165,18 +170,27 @@ class Job(NamedTuple):
         return self._replace(action=max(self.action, action, key=urgency.index))
 
 
-class GuestOrder(NamedTuple):
-    """The addition to a `Job` that the agent needs to start the failover's guests (virtual
-    machines).
+class StoredBundle(NamedTuple):
+    uuid: str
+    digest: str  # the name of its file in the mailbox; '' if the newest bundle cannot be read
 
-    The daemon adds it to the plan once it has tried to fetch the guests' latest bundles from the
-    failover's former host. A bundle has all that a guest needs to start, apart from its disks.
+
+class PoolOrder(NamedTuple):
+    """The addition to a `Job` with guests: the bundles that are in the failover's guest area.
+
+    The daemon has read the area after it got the job's assignment of this `turn`. So the bundles
+    include the last ones of every earlier holder.
     """
 
     group: str
     epoch: int
-    definitions: str  # the digest of the set from which the guests start
+    turn: int = 0
+    bundles: tuple[StoredBundle, ...] = ()
+    known: tuple[str, ...] = ()  # the guests in the cluster's state; any other one stays off
     off: tuple[str, ...] = ()
+    is_import: bool = False  # The failover is new, and takes its guests from this host.
+    is_fixed: bool = False  # No guest joins or leaves, since the feature level is too low.
+    error: str = ""  # why the guests cannot be taken from the area
 
 
 class Plan(NamedTuple):
@@ -186,7 +200,8 @@ class Plan(NamedTuple):
     candidacies: tuple[Spec, ...] = ()  # the failovers that may come to this host
     jobs: tuple[Job, ...] = ()
     reboot_reason: str = ""
-    guest_orders: tuple[GuestOrder, ...] = ()
+    pools: tuple[PoolOrder, ...] = ()
+    guests: tuple[str, ...] = ()  # those of the failovers that may come to this host
 
 
 class Change(NamedTuple):
@@ -220,8 +235,11 @@ class GuestProgress(NamedTuple):
     tried_ms: int = 0  # when libvirt was last asked to start it
     is_starting: bool = False  # libvirt may still be working on that request
     is_stopping: bool = False  # The agent has begun to stop it, so its end is no choice of a user.
-    # It has run here in this epoch, and has not left. So its files are newer than any bundle.
-    has_run: bool = False
+    # This host has its newest files: in this epoch, they were restored here or it has run here.
+    is_home: bool = False
+    is_shadowed: bool = False  # Another guest of this name runs here, and must be left alone.
+    uuid: str = ""
+    digest: str = ""  # of the bundle that the guest area is to have while the guest is at home
 
 
 class DutyProgress(NamedTuple):
@@ -251,6 +269,16 @@ class Progress(NamedTuple):
     change_error: str = ""  # as in `ServiceStatus`
     guests: tuple[GuestProgress, ...] = ()
     duty: DutyProgress = DutyProgress()
+    pool: tuple[str, ...] | None = None  # all guests, in starting order; None until they are known
+    deleted: tuple[str, ...] = ()  # the UUIDs that the guest area is to lose
+    pool_problems: tuple[str, ...] = ()  # why a guest's newest bundle cannot be made
+
+    @property
+    def guest_names(self) -> tuple[str, ...]:
+        """The names of the guests that this run may start, move and stop."""
+        shadowed = {one.name for one in self.guests if one.is_shadowed}
+        names = self.job.spec.guests if self.pool is None else self.pool
+        return tuple(name for name in names if name not in shadowed)
 
 
 class Unfit(NamedTuple):

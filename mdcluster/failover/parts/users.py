@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mdcluster.failover.guests.part import libvirt_files
+from mdcluster.failover.guests.pool import libvirt_files
 from mdcluster.failover.guests.processes import GuestProcesses
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.cgroups import Cgroups
@@ -44,6 +44,7 @@ class OtherUsers(ServicePart):
     def __init__(self, host: Host, commands: Commands, progress: Progress) -> None:
         self._host, self._commands = host, commands
         self._spec, self._setup = progress.job.spec, progress.setup
+        self._guests = progress.guest_names
         # Layers are found from their arrays, since a name in /dev/mapper may lead to another disk.
         pairs = zip(self._spec.volumes, progress.devices, strict=True)
         self._arrays = {device: volume for volume, device in pairs if volume.is_array}
@@ -68,7 +69,7 @@ class OtherUsers(ServicePart):
         if users := _outside(await asyncio.to_thread(self._processes), {AGENT_UNIT, *listed}):
             users = _outside(users, await self.own_units())
         guests = GuestProcesses(self._host, libvirt_files(self._host, self._setup))
-        of_guests = guests.pids(self._spec.guests)
+        of_guests = guests.pids(self._guests)
         users = [one for one in users if one.pid not in of_guests]
         services = await self._possible_services(users)
         found = [f"{_label(one)} uses {self._spec.name}" for one in users if one not in services]

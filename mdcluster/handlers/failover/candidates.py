@@ -116,7 +116,7 @@ async def _ask(calls: RemoteCalls, voter: Voter, services: Services) -> list[str
 def portions(services: Services) -> list[Services]:
     """Return the services without their guests: as a whole if that fits into a remote call, or
     else in one portion for each volume, layer, mount, address and unit."""
-    services = replace(services, guests=())  # They have a check of their own.
+    services = replace(services, guests=(), libvirt=False)  # They have a check of their own.
     if len(FAILOVER_CHECK.argument.write(services).encode()) <= STR_MAX_BYTES:
         return [services]
     bare = (Volume(services.volumes[0].array),)

@@ -62,7 +62,7 @@ class Configurator:
         stack = await stacks.find(self._node, requests.arrays_to_search(args, self._view()))
         config = requests.new_config(args, view := self._view(), stack)
         with _told_if_slow(sink, "waiting for the check of each candidate"):
-            definitions, warnings = await self._check_candidates(args, config, stack)
+            importer, warnings = await self._check_candidates(args, config, stack)
         warnings += mount_warnings(config, view)
         warnings += _left_behind(config.services, stack, view)
         warnings += await candidates.warnings(self._node.runtime.remote_calls, view.cluster, config)
@@ -74,7 +74,7 @@ class Configurator:
             present = await stacks.find(self._node, requests.future_arrays(args, self._view()))
         # Another command may have changed the other settings during the checks.
         config = requests.new_config(args, view := self._view(), stack)
-        request = (ChangeRequest(SetFailover(config, definitions)),)
+        request = (ChangeRequest(SetFailover(config, importer=importer)),)
         if (running := _changing_failover(view, config)) is None:
             return Checked(request, tuple(warnings))
         old, new, names = running.config.services, config.services, array_names(view)
@@ -90,7 +90,7 @@ class Configurator:
     async def _check_candidates(
         self, args: FailoverArgs, config: FailoverConfig, stack: StorageStack
     ) -> tuple[str, list[str]]:
-        """Return the digest of the guests' new definitions, and the overridden findings.
+        """Return the node from which the guests are imported or '', and the overridden findings.
 
         `--force` passes over only the candidates that are down. A finding can mean that a takeover
         loses data, as with a guest's disk outside the arrays, so it needs `--accept-risk`.
@@ -123,11 +123,8 @@ class Configurator:
             cause = "; ".join(text for texts in claims.values() for text in texts)
             hint += " --accept-risk=".join(claims)
             raise RequestError(Refusal(Code.NEEDS_ACCEPTANCE, cause, hint))
-        # `force` lets this host's files replace guests' bundles that no node in reach has.
-        definitions, of_guests = await guests.prepare(
-            self._node, args._replace(force=accepted), config
-        )
-        return definitions, [*dict.fromkeys((*down, *found, *require_acceptance(of_guests)))]
+        importer, of_guests = await guests.prepare(self._node, args, config)
+        return importer, [*dict.fromkeys((*down, *found, *require_acceptance(of_guests)))]
 
     async def _named_parts_have_problems(
         self, args: FailoverArgs, config: FailoverConfig, stack: StorageStack

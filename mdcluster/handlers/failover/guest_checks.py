@@ -5,49 +5,54 @@ a draft, and sends only its token, with which the other node fetches the draft.
 """
 
 import asyncio
-import re
 import secrets
-from collections.abc import Callable, Iterable, Iterator
+import shlex
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from subprocess import CompletedProcess
-from typing import Final
+from typing import Final, TypeVar
 
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.failover import Failover, Services, Unfitness
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
-from mdcluster.core.rules.failover.guests import guests_off
+from mdcluster.core.rules.failover.guests import guest_names, guests_off
 from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests import checks, memory
-from mdcluster.failover.guests.bundles import stamp_epoch
-from mdcluster.failover.guests.domain import Domain, GuestError
+from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
+from mdcluster.failover.guests.imports import new_guests
+from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.local import LocalGuests
 from mdcluster.failover.guests.obstacles import PROGRAM_OBSTACLE
 from mdcluster.failover.guests.processes import find_qemu
+from mdcluster.failover.guests.receipts import Receipts
 from mdcluster.failover.guests.safeguards import missing_safeguards
 from mdcluster.failover.guests.virsh import QUERY_S, QUERY_TIMEOUT_MS, Virsh
 from mdcluster.failover.host.commands import PATH, CommandOutcome
 from mdcluster.failover.model.guests import Draft, PreparedGuests, is_guest_name
-from mdcluster.failover.model.records import Blocker, Problem, Spec
-from mdcluster.handlers.failover.bundle_exchange import CALL_S, Exchange
+from mdcluster.failover.model.records import Blocker, Hazard, Problem, Spec
+from mdcluster.handlers.failover.pools import CALL_S, Pools
 from mdcluster.host.programs import normal_priority_prefix, run_program
+from mdcluster.mesh.mesh import Mesh
 from mdcluster.runtime.calls import (
     GUESTS_ARRIVAL_CHECK,
     GUESTS_CHECK,
     GUESTS_DRAFT,
-    GUESTS_PACK,
+    GUESTS_NEW,
     GUESTS_PREPARE,
+    GUESTS_PROBLEMS,
     GUESTS_SAFEGUARDS,
 )
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.scheduling.workers import Workers
 
 STEP_S: Final = 60.0
+FILES_DEADLINE_MS: Final = 30_000
+_T = TypeVar("_T")
 _VIRSH_DEADLINE_MS: Final = 3 * QUERY_TIMEOUT_MS
-# virsh looks a word up as a UUID first if it has 36 characters, wherever its separators are.
-_UUID: Final = re.compile(r"(?=.{36}$)([- ]*[0-9a-f]{2}){16}", re.IGNORECASE)
 
 
 class Inspector:
@@ -55,17 +60,19 @@ class Inspector:
         self,
         node: Node,
         calls: RemoteCalls,
-        exchange: Exchange,
+        mesh: Mesh,
+        pools: Pools,
         settings: Callable[[], Settings],
         spec_of: Callable[[Services], Spec],
     ) -> None:
-        self._node, self._calls, self._exchange = node, calls, exchange
+        self._node, self._calls, self._mesh, self._pools = node, calls, mesh, pools
         self._settings, self._spec_of = settings, spec_of
         self._workers = Workers()
         self._drafts: dict[str, Draft] = {}
         calls.serve(GUESTS_PREPARE, self._on_prepare)
         calls.serve(GUESTS_DRAFT, self._on_draft)
-        calls.serve(GUESTS_PACK, self._on_pack)
+        calls.serve(GUESTS_NEW, self._on_new)
+        calls.serve(GUESTS_PROBLEMS, self._on_problems)
         calls.serve(GUESTS_CHECK, self._on_check)
         calls.serve(GUESTS_SAFEGUARDS, self._on_safeguards)
         calls.serve(GUESTS_ARRIVAL_CHECK, self._on_arrival_check)
@@ -74,13 +81,13 @@ class Inspector:
 
     def subject(self) -> object:
         """Return a value that changes whenever the guests need to be checked again."""
-        failovers = self._exchange.failovers()
-        return [(x.definitions, x.guests, self._exchange.problems(x)) for x in failovers]
+        pools = self._pools
+        return [(pools.version(x.key), x.guests, pools.problems(x)) for x in pools.failovers()]
 
     async def start_problems(self) -> tuple[Unfitness, ...]:
         """Return, for each failover that this host could take over, the first problem that would
         keep a guest from starting here properly. Failovers without such a problem are left out."""
-        failovers = [one for one in self._exchange.failovers() if not self._exchange.owns(one)]
+        failovers = [one for one in self._pools.failovers() if not self._pools.owns(one)]
         found = zip(
             failovers, await asyncio.gather(*map(self._group_problems, failovers)), strict=True
         )
@@ -94,10 +101,10 @@ class Inspector:
     async def findings(self) -> list[Finding]:
         texts = [
             f"the failover of {self._spec_of(failover.config.services).name}: {text}"
-            for failover in self._exchange.failovers()
+            for failover in self._pools.failovers()
             for text in _texts(await self._group_problems(failover))
         ]
-        if self._exchange.failovers():
+        if self._pools.failovers():
             with suppress(MdclusterError):  # The other checks report files that cannot be read.
                 texts += await self._on_safeguards(self._node.env.me.node, None)
         return errors(Topic.HOST, *texts)
@@ -111,47 +118,96 @@ class Inspector:
 
     async def _group_problems(self, failover: Failover) -> list[Problem]:
         services, host = failover.config.services, self._host_of(failover)
+        domains, off = self._stored(failover.key), guests_off(failover)
         try:
-            await self._exchange.find_set(failover)
-            found = await self._problems(services, failover.definitions, host)
+            found = await self._problems(services, [x for x in domains if x.name not in off], host)
+            # A guest that is off, such as a template, keeps no takeover from working.
+            if others := [x for x in domains if x.name in off]:
+                found += [Hazard(x.text) for x in await self._problems(services, others, host)]
         except MdclusterError as error:
             found = [Blocker(str(error))]
-        return [*map(Blocker, self._exchange.problems(failover)), *found]
+        return [*map(Blocker, self._pools.problems(failover)), *found]
+
+    async def _on_problems(self, _: NodeId, key: str) -> list[str]:
+        """Return the obstacles to a takeover that only this holder of the failover can see."""
+        failover = failover_of(self._node.stable_state.cluster, key)
+        if not (failover and self._pools.holds(failover)):
+            return []
+        files, spec = self._files, self._spec_of(failover.config.services)
+
+        def of_disks() -> list[str]:
+            running = (guest for guest in guest_names(failover) if find_qemu(files, guest))
+            domains = filter(None, map(files.live_domain, running))
+            found = (one for x in domains for one in checks.storage_problems(x, spec, files))
+            return [one.text for one in found if isinstance(one, Blocker)]
+
+        own = (
+            f"on {self._node.config.name}: {x}" for x in self._pools.holders_problems(failover.key)
+        )
+        return [*own, *await self._in_thread(key, of_disks)]
 
     def _host_of(self, failover: Failover) -> str:
         return failover.ownership.owner.node if failover.ownership else failover.key
 
     # --- the checks ----------------------------------------------------------------------------
 
-    async def _problems(self, services: Services, digest: str, host: str) -> list[Problem]:
-        key, spec = services.volumes[0].array, self._spec_of(services)
-        copies = self._exchange.copies(key)
-        if not (domains := await self._domains(key, digest, services.guests)):
-            return []
-        files, is_host = copies.files, host == self._node.env.me.node
+    @property
+    def _files(self) -> LibvirtFiles:
+        return LibvirtFiles(self._settings().failover.libvirt_root)
+
+    async def _in_thread(self, key: str, work: Callable[[], _T]) -> _T:
+        try:
+            return await self._workers.run(f"guests/{key}", FILES_DEADLINE_MS, work)
+        except OSError as error:
+            raise GuestError(f"cannot read libvirt's files: {error}") from None
+
+    def _stored(self, key: ArrayId) -> list[Domain]:
+        return [one.domain for one in self._pools.definitions(key) if not one.is_stub]
+
+    async def _problems(
+        self, services: Services, domains: list[Domain], host: str
+    ) -> list[Problem]:
+        key, spec, files = services.volumes[0].array, self._spec_of(services), self._files
+        failover = failover_of(self._node.stable_state.cluster, key)
+        is_host = host == self._node.env.me.node
+        is_holder = is_host or bool(failover and self._pools.holds(failover))
 
         def of_files() -> Iterator[Problem]:
+            yield from self._namesakes(key, domains, is_holder=is_holder)
             for domain in domains:
                 yield from checks.file_problems(files, domain, spec)
                 if is_host and find_qemu(files, domain.name):
                     live = files.live_domain(domain.name)
-                    yield from checks.storage_problems(live or domain, spec)
+                    yield from checks.storage_problems(live or domain, spec, files)
 
-        found = await copies.in_thread(lambda: [*of_files()])
+        found = await self._in_thread(key, lambda: [*of_files()])
         virsh = Virsh(partial(self._run, key), self._settings().failover.virsh_program or "")
         found += [Blocker(text) async for text in checks.libvirt_problems(virsh, domains)]
-        wanted = await self._memory_with_neighbours(key, domains, host)
-        if lack := await copies.in_thread(partial(memory.shortfall, files, wanted)):
+        wanted = self._memory_with_neighbours(key, domains, host)
+        if lack := await self._in_thread(key, partial(memory.shortfall, files, wanted)):
             cure = "add memory, or make guests smaller"
             found.append(Blocker(f"the guests would not fit: {lack}; {cure}"))
         return found
 
-    async def _domains(self, key: str, digest: str, guests: Iterable[str]) -> list[Domain]:
-        copies = self._exchange.copies(key)
-        bundles = await copies.bundles(digest)
-        return await copies.in_thread(lambda: [bundles[x].domain for x in guests if x in bundles])
+    def _namesakes(
+        self, key: ArrayId, domains: Collection[Domain], *, is_holder: bool
+    ) -> Iterator[Blocker]:
+        """Yield a problem for each guest of this host that would be in the way of one of `domains`.
 
-    async def _memory_with_neighbours(
+        A start removes the leftovers of renamed and deleted guests itself. This blocks.
+        """
+        receipts = Receipts(self._settings().paths.state_dir, key)
+        uuids = {one.name: one.uuid for one in domains}
+        for uuid, guest in LocalGuests(self._files).scan().guests.items():
+            name, is_stored = shlex.quote(guest.name), uuid in uuids.values()
+            if guest.is_running and is_stored and not is_holder:
+                yield Blocker(f"the guest {name} also runs on this host; shut that copy down")
+            elif guest.name in uuids and not (is_stored or receipts.is_leftover(guest)):
+                yield Blocker(
+                    f"another guest is also called {name}; rename it with virsh domrename"
+                )
+
+    def _memory_with_neighbours(
         self, key: ArrayId, domains: list[Domain], host: str
     ) -> dict[str, int]:
         """Return the memory in KiB of each guest that this host would take over if `host` died.
@@ -160,11 +216,10 @@ class Inspector:
         failovers on `host`. Guests that are shut down are left out.
         """
         domains, off = [*domains], set[str]()
-        for failover in self._exchange.failovers():
+        for failover in self._pools.failovers():
             off.update(guests_off(failover))
             if failover.key != key and self._host_of(failover) == host:
-                guests = failover.config.services.guests
-                domains += await self._domains(failover.key, failover.definitions, guests)
+                domains += self._stored(failover.key)
         return {one.name: one.memory_kib for one in domains if one.name not in off}
 
     async def _run(self, key: str, *argv: str) -> CommandOutcome:
@@ -187,30 +242,20 @@ class Inspector:
             return None
         if self._settings().failover.start_program:
             return PROGRAM_OBSTACLE
-        running = {*failover.config.services.guests} - {*guests_off(failover)}
-        domains = await self._domains(failover.key, failover.definitions, running)
-        copies, wanted = (
-            self._exchange.copies(failover.key),
-            {x.name: x.memory_kib for x in domains},
-        )
-        return await copies.in_thread(partial(memory.shortfall, copies.files, wanted))
+        off = guests_off(failover)
+        wanted = {x.name: x.memory_kib for x in self._stored(failover.key) if x.name not in off}
+        return await self._in_thread(key, partial(memory.shortfall, self._files, wanted))
 
     async def _on_prepare(self, caller: NodeId, draft: Draft) -> PreparedGuests:
         """Have each candidate check the guests in the settings that `--failover` is about to
-        propose.
-
-        If the draft names no set of definitions, the node on which the new guests are defined first
-        packs their files into one. Return the set's digest, and each candidate's problems.
-        """
+        propose, and return each candidate's problems."""
         if caller != self._node.env.me.node:
             raise GuestError("only its own commands may ask for that")
-        if not draft.definitions:
-            with self._published(draft) as token:
-                digest = await self._calls.call(draft.source, GUESTS_PACK, token, STEP_S)
-            draft = draft._replace(definitions=digest)
         with self._published(draft) as token:
+            definitions = await self._calls.call(draft.source, GUESTS_NEW, token, STEP_S)
+        with self._published(draft._replace(definitions=(*definitions,))) as token:
             answers = await asyncio.gather(*(self._ask(node, token) for node in draft.candidates))
-        return PreparedGuests(draft.definitions, tuple(answers))
+        return PreparedGuests(tuple(answers))
 
     async def _ask(self, node: NodeId, token: str) -> tuple[str, ...]:
         try:
@@ -235,43 +280,40 @@ class Inspector:
         draft = await self._calls.call(caller, GUESTS_DRAFT, token, CALL_S)
         if not all(map(is_guest_name, draft.services.guests)):
             raise GuestError("the command names an impossible guest")
-        if guest := next(filter(_UUID.fullmatch, draft.services.guests), ""):
-            cure = "give the name from virsh list --all, or change that name with virsh domrename"
-            raise GuestError(f"{guest} has the form of a UUID, which cannot name a guest; {cure}")
         return draft
 
-    async def _on_pack(self, caller: NodeId, token: str) -> str:
-        """Pack this host's files of the guests that `--failover` is about to propose into a set of
-        bundles, and return the set's digest. `token` names the proposed settings on `caller`.
-
-        A guest that already belongs to the failover may have run elsewhere since. So it keeps its
-        bundle, unless its files here are current.
-        """
-        draft, stable_state = await self._draft(caller, token), self._node.stable_state
-        key, guests = draft.services.volumes[0].array, draft.services.guests
-        copies, state = self._exchange.copies(key), stable_state.array(key)
-        failover = failover_of(stable_state.cluster, key)
-        basis, kept = "", set[str]()
-        if failover and failover.config.services.guests:
-            await self._exchange.find_set(failover)
-            basis = self._exchange.basis(failover)
-            if not draft.force or await copies.bundles(basis):
-                kept = {*failover.config.services.guests}
-        # While no host runs the failover, the files that a command takes outdate its last owner's.
-        is_stopped = failover is not None and failover.ownership is None
-        epoch = stamp_epoch(state.last_join_epoch if state else 0, is_alone=is_stopped)
-        return await copies.pack(guests, basis, epoch, {*guests} - kept, kept - {*guests})
+    async def _on_new(self, caller: NodeId, token: str) -> list[str]:
+        """Return the definitions of this host's guests that the settings which `--failover` is
+        about to propose would add to the guest area. `token` names those settings on `caller`."""
+        if self._mesh.roster.key is None:
+            raise GuestError("guests need links with keys; see mdclusterd --keygen")
+        draft = await self._draft(caller, token)
+        key, spec = draft.services.volumes[0].array, self._spec_of(draft.services)
+        failover = failover_of(self._node.stable_state.cluster, key)
+        digests, stored = await self._pools.read(key)
+        before = failover.config.services.guests if failover and not draft.is_import else ()
+        named = {*spec.guests} - {*before}
+        if not draft.is_import:
+            named -= {one.domain.name for one in stored}
+            if named and not (failover and self._pools.owns(failover)):
+                cure = "start the failover, and define the guest on its owner"
+                raise GuestError(f"{min(named)} is not one of the failover's guests; {cure}")
+        receipts = Receipts(self._settings().paths.state_dir, key)
+        area = {one.domain.name: (one.domain.uuid, digests[one.domain.uuid]) for one in stored}
+        work = partial(new_guests, self._files, receipts, spec, named, area)
+        return await self._in_thread(key, partial(work, takes_all=draft.is_import))
 
     async def _on_check(self, caller: NodeId, token: str) -> list[str]:
         draft = await self._draft(caller, token)
-        key = draft.services.volumes[0].array
-        try:
-            if draft.source != self._node.env.me.node:
-                await self._exchange.fetch(key, draft.source, draft.definitions)
-        except MdclusterError as error:
-            if not await self._exchange.copies(key).bundles(draft.definitions):
-                return [f"cannot fetch the guests' definitions: {error}"]
-        return _texts(await self._problems(draft.services, draft.definitions, draft.source))
+        _, stored = await self._pools.read(key := draft.services.volumes[0].array)
+        failover = failover_of(self._node.stable_state.cluster, key)
+        off = {*(guests_off(failover) if failover else ())} - {*draft.services.guests}
+        domains = [
+            *(x.domain for x in stored if not x.is_stub),
+            *map(parse_domain, draft.definitions),
+        ]
+        newest = [*{one.uuid: one for one in domains if one.name not in off}.values()]
+        return _texts(await self._problems(draft.services, newest, draft.source))
 
 
 def _texts(problems: Iterable[Problem]) -> list[str]:

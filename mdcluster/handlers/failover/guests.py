@@ -1,4 +1,4 @@
-"""The step of `--failover` that copies the guests to the candidates, and has them checked there."""
+"""The step of `--failover` that has the guests checked on the candidates."""
 
 import asyncio
 from typing import Final
@@ -6,6 +6,7 @@ from typing import Final
 from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.cluster import Voter
 from mdcluster.core.model.failover import FailoverConfig
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of
@@ -24,35 +25,39 @@ _SAFEGUARDS_TIMEOUT_S: Final = 30.0
 async def prepare(
     node: NodeAccess, args: FailoverArgs, config: FailoverConfig
 ) -> tuple[str, list[str]]:
-    """Copy the guests of `config` to the candidates, and have each candidate check them.
+    """Have each candidate check the guests of `config`.
 
-    Return the digest of the newly packed definitions ('' if the recorded ones stay), and the
-    candidates' problems.
+    Return the name of the node whose libvirt is to supply the guests, or '' if the failover has
+    them already, and the candidates' problems.
     """
-    if not config.services.guests:
-        return "", []
     view = node.view_without_waits()
     failover = failover_of(view.cluster, config.services.volumes[0].array)
+    if not config.services.runs_guests:
+        return "", []
+    if not view.cluster.supports(Feature.GUEST_AREA):
+        if failover and failover.config.services.guests == config.services.guests:
+            return "", []
+        cause = "the list of guests cannot change until every node is upgraded"
+        raise RequestError(Refusal(Code.CONFLICT, cause, "see mdcadm --cluster"))
     # The check of a candidate that has never connected is reported with the other services.
     voters = [voter for voter in candidates_of(view.cluster, config) if voter.node]
-    if args.guests:
+    if args.guests or args.libvirt:
         await _require_safeguards(node, voters)
-    draft = Draft(
-        config.services,
-        _source(node, view, config),
-        tuple(voter.node for voter in voters if voter.node),
-        failover.definitions if failover and args.guests is None else "",
-        args.force,
-    )
+    source = _source(node, view, config)
+    name = node_names(view).get(source, source)
+    is_import = not (failover and failover.config.services.runs_guests) or bool(failover.importer)
+    if is_import and source not in (voter.node for voter in voters):
+        cause = f"the guests would be taken from {name}, which is no candidate"
+        hint = "activate the arrays on the node that has the guests, and make it a candidate"
+        raise RequestError(Refusal(Code.CONFLICT, cause, hint))
+    draft = Draft(config.services, source, tuple(x.node for x in voters if x.node), is_import)
     try:
-        prepared = await node.runtime.remote_calls.call(
+        found = await node.runtime.remote_calls.call(
             view.me.node, GUESTS_PREPARE, draft, _TIMEOUT_S
         )
     except MdclusterError as error:
-        cause = f"{node_names(view).get(draft.source, draft.source)}: {error}"
-        raise RequestError(Refusal(Code.PREPARE_FAILED, cause)) from None
-    problems = merged(voters, [[*texts] for texts in prepared.problems])
-    return "" if draft.definitions else prepared.definitions, problems
+        raise RequestError(Refusal(Code.PREPARE_FAILED, f"{name}: {error}")) from None
+    return name if is_import else "", merged(voters, [[*texts] for texts in found.problems])
 
 
 async def _require_safeguards(node: NodeAccess, voters: list[Voter]) -> None:
@@ -64,7 +69,7 @@ async def _require_safeguards(node: NodeAccess, voters: list[Voter]) -> None:
             return await node.runtime.remote_calls.call(
                 voter.node, GUESTS_SAFEGUARDS, None, _SAFEGUARDS_TIMEOUT_S
             )
-        except MdclusterError:  # It runs 0.9, or the other checks report that it is down.
+        except MdclusterError:  # The other checks report that it is down.
             return []
 
     if problems := merged(voters, await asyncio.gather(*map(ask, voters))):

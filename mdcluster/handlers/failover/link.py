@@ -39,9 +39,9 @@ from mdcluster.failover.model.records import (
     json_line,
 )
 from mdcluster.fence.service_locks import lock_path
-from mdcluster.handlers.failover.bundle_exchange import Exchange
 from mdcluster.handlers.failover.guest_checks import Inspector
 from mdcluster.handlers.failover.launcher import POLL_S, Launcher
+from mdcluster.handlers.failover.pools import Pools
 from mdcluster.handlers.failover.queries import HostQueries
 from mdcluster.handlers.failover.replacement import Replacer
 from mdcluster.mesh.mesh import Mesh
@@ -94,8 +94,8 @@ class AgentLink:
         self._agent_error = self._lease_error = ""
         self.queries = HostQueries(self._setup, self._candidacies, self._transient)
         calls, spec_of = runtime.remote_calls, self._spec_of
-        self._bundles = Exchange(node, calls, mesh, settings, spec_of, self._on_bundles_changed)
-        self.guest_checks = Inspector(node, calls, self._bundles, settings, spec_of)
+        self._pools = Pools(node, calls, runtime.guest_area, self._mailbox, self._on_pools_changed)
+        self.guest_checks = Inspector(node, calls, mesh, self._pools, settings, spec_of)
 
     def start(self) -> None:
         runtime, on_stored = self._runtime, self._runtime.on_cluster_stored
@@ -122,7 +122,7 @@ class AgentLink:
         self._task = start_monitor("failover agent link", self._stay_connected)
 
     async def close(self) -> None:
-        self._bundles.close()
+        self._pools.close()
         self._task.cancel()
         await asyncio.wait([self._task])
         if all(run.state is ServiceState.DOWN for run in self._report.runs):
@@ -132,15 +132,11 @@ class AgentLink:
         """Have this node's services stopped, and wait up to `[failover] timeout_ms` for that.
 
         If there is anything to wait for, `on_wait` is first called with that limit in seconds.
-        After the wait, the other candidates get a short time to fetch the guests' latest
-        definitions.
         """
         self._is_leaving = True
         self._tell_core()
         if not self._is_stopping():
             return
-        failovers = self._node.stable_state.cluster.failovers
-        owned = {one.key for one in failovers if self._node.has_services(one.key)}
         limit_s = self._settings().failover.timeout_ms / 1000
         log.info("waiting up to %g s for the services of this node's failovers to stop", limit_s)
         on_wait(limit_s)
@@ -148,7 +144,6 @@ class AgentLink:
             async with asyncio.timeout(limit_s):
                 while self._is_stopping() and not self._runtime.ended.is_set():  # noqa: ASYNC110
                     await asyncio.sleep(POLL_S)
-        await self._bundles.hand_over(owned)
 
     def _is_stopping(self) -> bool:
         stuck = {run.job.group for run in self._report.runs if run.state is ServiceState.STUCK}
@@ -168,10 +163,10 @@ class AgentLink:
         if order.turn > job.assignment.turn:
             job = job._replace(assignment=Assignment(order.turn, order.duty, order.peer))
         self._jobs[order.group] = job.escalated(order.action)
-        self._bundles.on_order(order)
+        self._pools.on_order(order)
         self.publish()
 
-    def _on_bundles_changed(self) -> None:
+    def _on_pools_changed(self) -> None:
         self.publish()
         self._tell_core()
 
@@ -215,9 +210,11 @@ class AgentLink:
             for failover, job in self._jobs.items()
             if failover in failovers or (failover, job.epoch) not in down
         }
-        self._bundles.start_if_needed()
-        jobs, guest_orders = (*self._jobs.values(),), self._bundles.orders()
-        plan = Plan(self._setup(), self._candidacies(), jobs, self._reboot_reason, guest_orders)
+        self._pools.update()
+        plan = Plan(
+            self._setup(), self._candidacies(), (*self._jobs.values(),), self._reboot_reason
+        )
+        plan = plan._replace(pools=self._pools.orders(), guests=self._pools.listed_guests())
         has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
         # The agent must also run once more to remove the unit files of the last failover.
         if has_work or self._recent_checks or self._written.candidacies:
@@ -299,7 +296,7 @@ class AgentLink:
             writer.write(b"\n")
             while await reader.read(4096):
                 self._agent, self._report = writer, self._mailbox.report()
-                self._bundles.on_report(self._report)
+                self._pools.on_report(self._report)
                 self._agent_error = ""
                 if not self._is_connected.is_set():
                     self._is_connected.set()
@@ -341,8 +338,7 @@ class AgentLink:
             run = run._replace(state=ServiceState.STARTING, detail=doubt, step="", fault="")
         failover, epoch = ArrayId(run.job.group), run.job.epoch
         status = model.ServiceStatus(failover, epoch, run.state, run.detail, run.step, run.fault)
-        definitions = self._bundles.definitions(failover, run.job.spec.guests)
-        status = replace(status, guests=statuses_of(run), definitions=definitions)
+        status = replace(status, guests=statuses_of(run), pool=self._pools.names(run))
         status = replace(status, turn=run.duty.turn, duty_error=clipped(run.duty.error))
         if run.state is ServiceState.UP and run.duty.step:
             status = replace(status, step=clipped(run.duty.step))
@@ -528,4 +524,5 @@ def _spec(services: model.Services, names: Iterable[str]) -> Spec:
         services.layers,
         services.more_addresses,
         services.guests,
+        services.libvirt,
     )

@@ -35,14 +35,13 @@ def interruptions(
     }
     adopted = restarts.adopted(before, after, present)
     kept = [unit for unit in old.units if unit in new.units]
-    if found.has_programs and replace(old, guests=new.guests) != new:
+    if found.has_programs and replace(old, guests=new.guests, libvirt=new.libvirt) != new:
         yield "stop_program and start_program run again, so all services restart"
     elif kept and restarts.restarts_units(before, after, adopted):
         yield f"{', '.join(kept)} restart{'' if kept[1:] else 's'}"
     if again := restarts.remounted(before, after, adopted):
         yield f"these are unmounted, and mounted again: {', '.join(sorted(again))}"
     staying = new.addresses if old.interface == new.interface else ()
-    yield from (f"the guest {x} is shut down" for x in old.guests if x not in new.guests)
     yield from (f"{unit} stops" for unit in old.units if unit not in kept)
     yield from (f"the address {one} is removed" for one in old.addresses if one not in staying)
     yield from (f"{point} is unmounted" for point in before if point not in after)

@@ -1,11 +1,12 @@
 """A cluster with keys, in which every node has a mock of libvirt, and the array r is for guests."""
 
-from mdcluster.failover.guests.bundles import expanded
-from mdcluster.failover.guests.store import BundleStore
+from mdcluster.failover.guests.blobs import Blobs
+from mdcluster.failover.guests.bundles import decode, expanded
+from mdcluster.failover.model.records import Mailbox
 from tests.cluster.support.commands import assert_succeeded, create, mdcadm
 from tests.cluster.support.harness import Cluster
 from tests.support import mock_libvirt
-from tests.support.mock_libvirt import MockLibvirt, guest_xml
+from tests.support.mock_libvirt import MockLibvirt, guest_uuid, guest_xml
 
 SETTINGS = """
 [timing]
@@ -28,15 +29,14 @@ def install_libvirt(cluster):
     return found
 
 
-def stored(cluster, node, guest):
-    """Return the guest's definition and UEFI variables in each of the node's sets."""
-    state_dir = cluster[node].state_dir
-    sets = state_dir.glob("guests/*/" + "[0-9a-f]" * 16)
-    bundles = filter(
-        None, (BundleStore(state_dir, x.parent.name).bundle(x.name, guest) for x in sets)
-    )
-    contents = (one.contents for one in bundles)
-    return [(one.xml, one.variables and expanded(one.variables).decode()) for one in contents]
+def stored(cluster, guest):
+    """Return the guest's definition and UEFI variables, as the owner has read them back."""
+    mailbox, uuid = Mailbox(cluster[cluster.group().owner].socket.parent), guest_uuid(guest)
+    for order in mailbox.plan().pools:
+        if digest := dict(order.bundles).get(uuid):
+            bundle = decode(Blobs(mailbox.directory).get(digest), uuid)
+            return bundle.xml, bundle.variables and expanded(bundle.variables).decode()
+    return None, None
 
 
 class Hypervisors(Cluster):
@@ -59,8 +59,8 @@ class Hypervisors(Cluster):
         """Also create the array on a, and define the guests there."""
         super().start_all()
         create(self, "a", "r", [self.image(x, 8) for x in "xy"], "--assume-clean", "--exclusive")
-        for guest, disk in DISKS.items():
-            self.libvirt["a"].define(guest_xml(guest, disk))
+        for guest in ("web", "db"):
+            self.libvirt["a"].define(guest_xml(guest, DISKS[guest]))
 
     def protect(self, *guests):
         self.command("--failover", "r", f"--guest={','.join(guests)}", "--prefer=a,b")

@@ -302,7 +302,7 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "handlers/clone_monitor:log_clones": Relayed("It logs `clone_warnings`."),
     "handlers/dispatcher:Dispatcher._plan_reload": Relayed(
         "A dry run shows the forecast's warnings."),
-    "handlers/failover/bundle_exchange:Exchange._round": Fault(
+    "handlers/failover/pools:Pools._note_failure": Fault(
         "It is tried again. A guest's newest files are lost only if its owner dies first."),
     "handlers/failover/candidates:warnings": Harmless(
         "A start on that host fails, and the failover moves on."),

@@ -15,15 +15,13 @@ from mdcluster.control.monitors import Coverage, Delivery, MonitorReport, NodeMo
 from mdcluster.control.storage_test import StorageTestOp, StorageTestStep
 from mdcluster.core.model.failover import Layer, LayerKind, Services, Unfitness, Volume
 from mdcluster.core.rules.forecast.facts import NodeFacts
-from mdcluster.failover.guests.copies import Holding, Offer, OfferedBundle, OfferedSet
 from mdcluster.failover.model import questions, records
-from mdcluster.failover.model.guests import Draft, PreparedGuests
+from mdcluster.failover.model.guests import Draft
 from mdcluster.failover.model.questions import Move, Question
 from mdcluster.failover.model.records import Mailbox, Spec, Transient, json_line
 from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime import calls
-from mdcluster.runtime.calls import BundleRequest, OfferRequest
 from mdcluster.runtime.remote import CallReply, CallRequest, RemoteCall, RemoteCalls
 from tests import released
 from tests.support.failover_rig import until
@@ -32,14 +30,13 @@ SERVICES = Services((Volume("r", "/srv/é"),), units=("db",))
 SERVICES_TEXT = (
     '{"volumes":[{"array":"r","mount_point":"/srv/é","mount_options":""}],"units":["db"]}'
 )
-DRAFT = Draft(SERVICES, "n0", ("n0", "n1"), "", True)
+DRAFT = Draft(SERVICES, "n0", ("n0", "n1"), True)
 CHECKUP = Checkup(
     "a", 1, "v", (Setting("k", "v"),), (Finding("e", "t", "x"),), (MemberPaths("r", "u", 2),)
 )
 MONITORS = NodeMonitors(
     "a", (MonitorReport("m", "", 9, (Coverage("mail", 2, 1, "", (Delivery("k", 1),)),)),)
 )
-OFFER = Offer((OfferedSet("d", (OfferedBundle("web", 1, 2),)),), ("x",))
 IN_OLD_CODE = object()
 """Stands for the JSON of a record, which the previous release must write in the same way."""
 
@@ -89,19 +86,6 @@ EXCHANGES = [
     ),
     (calls.FAILOVER_USERS, "r", "r", ["sh"], '["sh"]'),
     (calls.FAILOVER_MIGRATION_CHECK, Move("r", "b"), "r/b", None, '""'),
-    (calls.GUESTS_OFFER, OfferRequest("r", "", Holding("d", "7")), "r//d.7", OFFER, IN_OLD_CODE),
-    (calls.GUESTS_OFFER, OfferRequest("r", "d", Holding()), "r/d/.", Offer(), IN_OLD_CODE),
-    (
-        calls.GUESTS_BUNDLE,
-        BundleRequest("r", "d", "web"),
-        "r/d/web",
-        "x" * 70_000,
-        f'"{"x" * 70_000}"',
-    ),
-    (calls.GUESTS_PREPARE, DRAFT, IN_OLD_CODE, PreparedGuests("d", (("x",), ())), IN_OLD_CODE),
-    (calls.GUESTS_DRAFT, "t", "t", DRAFT, IN_OLD_CODE),
-    (calls.GUESTS_PACK, "t", "t", "d", '"d"'),
-    (calls.GUESTS_CHECK, "t", "t", ["x"], '["x"]'),
     (calls.GUESTS_SAFEGUARDS, None, "", ["x"], '["x"]'),
     (calls.GUESTS_ARRIVAL_CHECK, "r", "r", "no memory", '"no memory"'),
 ]
@@ -112,9 +96,6 @@ OLD_CLASSES = {
     NodeMonitors: "control._monitors NodeMonitors",
     NodeFacts: "core.rules._forecast.facts NodeFacts",
     StorageStack: "requests._failover.stacks Stack",
-    Offer: "daemon._guests.copies Offer",
-    Draft: "requests._failover.guests Draft",
-    PreparedGuests: "requests._failover.guests Prepared",
 }
 NEW_FACTS = ', "has_programs": null'
 """The previous release ignores unknown keys in a node's facts."""

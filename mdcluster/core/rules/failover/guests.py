@@ -62,6 +62,8 @@ def with_guest_notes(failover: Failover, statuses: Iterable[GuestStatus]) -> Fai
 
 def storable(status: ServiceStatus, cluster: ClusterState) -> ServiceStatus:
     """Return the status without the remarks on its guests that an older node could not read."""
+    if not cluster.supports(Feature.GUEST_AREA):
+        status = replace(status, pool=None)
     if cluster.supports(Feature.GUEST_REPORTS):
         return status
     return replace(status, guests=tuple(GuestStatus(x.name, x.state) for x in status.guests))

@@ -7,7 +7,8 @@ from tests.support.guest_hosts import GuestHost
 
 @pytest.fixture
 def hosts(tmp_path):
-    made = GuestHost(tmp_path, "a"), GuestHost(tmp_path, "b")
+    area = {}
+    made = GuestHost(tmp_path, "a", area), GuestHost(tmp_path, "b", area)
     yield made
     for host in made:
         host.close()

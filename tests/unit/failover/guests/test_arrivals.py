@@ -8,11 +8,9 @@ import pytest
 from mdcluster.core.model.failover import Duty
 from mdcluster.failover.guests import departure, sending
 from mdcluster.failover.guests.bundles import expanded
-from mdcluster.failover.guests.copies import BundleCopies
 from mdcluster.failover.model.records import DutyProgress
-from mdcluster.scheduling.workers import Workers
 from tests.support.failover_rig import until
-from tests.support.guest_hosts import GUESTS
+from tests.support.mock_libvirt import guest_xml
 
 TO_B = "qemu+ssh://b/system"
 
@@ -23,10 +21,9 @@ async def receiver(hosts):
     a, b = hosts
     a.define_all()
     a.set_state("web", "first")
-    await b.fetch(a, digest := await a.pack(taken=GUESTS))
-    assert await a.own(digest).is_up()
+    assert await a.own().is_up()
     b.install_hook()
-    part = b.own(digest, epoch=2)
+    part = b.own(epoch=2)
     b.assign(1, Duty.RECEIVE)
     assert await part.is_up()
     return part
@@ -63,48 +60,47 @@ async def test_the_files_of_an_arrived_guest_outlast_the_senders_bundle(hosts, r
     b.assign(2, Duty.ALONE)
     assert await b.part().is_up()
     assert (bool(b.pid("web")), b.state("web")) == (how == "crash", ("newer", "newer"))
-    bundle = b.store.bundle(await b.pack(a.copies.latest, epoch=2), "web")
-    assert expanded(bundle.contents.variables) == b"newer"
+    assert expanded(b.stored("web").variables) == b"newer"
 
 
-async def pack_shared(host, digest, epoch=2):
-    return host.store.bundle(await host.copies.pack_shared(GUESTS, [digest], epoch), "web")
-
-
-@pytest.mark.usefixtures("receiver")
-async def test_an_arrival_outdates_the_senders_files_although_nothing_has_changed(hosts):
+async def test_the_files_of_an_arrived_guest_count_only_once_it_has_run(hosts, receiver):
     a, b = hosts
-    digest = a.copies.latest
-    await pack_shared(a, digest)
-    await b.fetch(a, digest)
-    a.virsh("migrate", "--persistent", "web", TO_B)
-    await pack_shared(b, digest)
-    await a.fetch(b, digest)
-    a.set_state("web", "blank")  # A later migration back to this host has failed halfway.
-    assert expanded((await pack_shared(a, digest)).contents.variables) == b"first"
-
-
-@pytest.mark.usefixtures("receiver")
-async def test_an_arriving_copy_is_not_packed_although_its_host_had_the_current_files(hosts):
-    a, b = hosts
-    digest = a.copies.latest
-    b.store.set_applied("web", b.store.bundle(digest, "web").stamp)
-    b.copies = BundleCopies(b.state_dir, "g", b.files, Workers(), lambda _: True)
     a.virsh("migrate", "--persistent", "--suspend", "web", TO_B)
     b.set_state("web", "blank")
-    assert expanded((await pack_shared(b, digest)).contents.variables) == b"first"
+    assert await receiver.is_up()
+    assert expanded(b.stored("web").variables) == b"first"
+    b.virsh("resume", "web")
+    b.set_state("web", "second")
+    assert await receiver.is_up() and await receiver.is_up()
+    assert (expanded(b.stored("web").variables), b.stored("web").author) == (b"second", "b")
 
 
-@pytest.mark.usefixtures("receiver")
-async def test_a_host_that_has_missed_the_end_of_a_migration_does_not_outdate_the_survivor(hosts):
+async def test_a_sender_stores_nothing_of_a_guest_that_has_left(hosts, receiver):
     a, b = hosts
-    digest = a.copies.latest
+    a.record(duty=DutyProgress(guest="web", peer="b"))
+    a.assign(1, Duty.SEND, "b")
     a.virsh("migrate", "--persistent", "web", TO_B)
-    b.set_state("web", "stale")
-    a.set_state("web", "restarted")
-    await a.pack(digest, epoch=3, taken=["web"])
-    await b.fetch(a, digest)
-    assert expanded((await pack_shared(b, digest)).contents.variables) == b"restarted"
+    await a.pool.follow()
+    b.set_state("web", "second")
+    assert await receiver.is_up() and await receiver.is_up()
+    a.set_state("web", "stale")
+    await a.pool.follow()
+    assert expanded(a.stored("web").variables) == b"second"
+
+
+async def test_a_namesake_on_the_receiver_is_neither_stored_nor_killed(hosts):
+    a, b = hosts
+    a.define_all()
+    assert await a.own().is_up()
+    before = a.stored("web")
+    b.share_disk("/dev/sdz", b.root / "local")
+    b.define(guest_xml("web", "/dev/sdz"))
+    b.virsh("start", "web")
+    part = b.own(epoch=2)
+    b.assign(1, Duty.RECEIVE)
+    assert await part.is_up() and await part.is_up()
+    await part.stop()
+    assert (b.running(), b.stored("web")) == (["web"], before)
 
 
 @pytest.mark.usefixtures("receiver")

@@ -82,12 +82,6 @@ async def test_a_definition_that_would_not_work_here(host, xml, beginning):
     [
         ("etc/libvirt/qemu/autostart/web.xml", "", "hazard: web starts at boot"),
         ("var/lib/libvirt/qemu/save/web.save", "", "hazard: web has a saved state"),
-        ("etc/libvirt/qemu/web.xml", guest_xml("x", "/dev/sda"), "another guest is also called"),
-        (
-            "etc/libvirt/qemu/old.xml",
-            PLAIN.replace("<name>web", "<name>old"),
-            "web is still defined here as old; run virsh domrename old web",
-        ),
         ("etc/libvirt/hooks/qemu.d/mdcluster", "an old one", "libvirt's hook is too old"),
         ("mock/stopped", "", "libvirt does not answer"),
     ],
@@ -147,9 +141,8 @@ async def test_names_in_advice_stay_one_word(host):
     host.write("etc/libvirt/qemu/autostart/web 2.xml")
     host.write("var/lib/libvirt/qemu/save/web 2.save")
     xml = guest_xml("web 2", "/dev/md/r", devices=NETWORK.replace("lan", "lan;reboot"))
-    host.write("etc/libvirt/qemu/web 1.xml", xml.replace("<name>web 2", "<name>web 1"))
     text = " ".join(await findings(host, xml))
-    for words in ("--disable 'web 2'", "-remove 'web 2'", "'web 1' 'web 2'", "start 'lan;reboot'"):
+    for words in ("--disable 'web 2'", "-remove 'web 2'", "start 'lan;reboot'"):
         assert words in text
 
 
@@ -220,7 +213,7 @@ def test_a_hosts_shutdown_needs_libvirt_guests(host):
 async def test_the_daemons_virsh_does_not_inherit_its_scheduling_policy(monkeypatch):
     """`SCHED_BATCH` stands in for `SCHED_RR`, which needs privileges."""
     monkeypatch.setattr(os, "SCHED_RR", os.SCHED_BATCH)
-    inspector = Inspector(*(MagicMock() for _ in range(5)))
+    inspector = Inspector(*(MagicMock() for _ in range(6)))
     os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
     try:
         done = await inspector._run("r", "sh", "-c", "chrt -p $$")

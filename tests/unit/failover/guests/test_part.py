@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from mdcluster.core.model.failover import Duty
+from mdcluster.failover.guests import last_stop, processes, reactions, virsh
 from mdcluster.failover.guests import part as guests_part
-from mdcluster.failover.guests import processes, reactions, virsh
 from mdcluster.failover.model.records import DutyProgress, Spec, VolumeSpec
 from mdcluster.failover.parts.part import PartError
 from mdcluster.failover.parts.users import OtherUsers
@@ -24,7 +24,7 @@ from tests.support.mock_libvirt import writes
 @pytest.fixture
 async def part(host):
     host.define_all()
-    made = host.own(await host.pack(taken=GUESTS))
+    made = host.own()
     assert await made.is_up()
     assert host.running() == ["db", "web"]
     return made
@@ -98,13 +98,13 @@ async def test_a_stop_records_only_the_shutdowns_that_came_before_it(host, part)
     await part.stop()
     await host.part().stop()
     assert (host.states, host.running()) == (["off", "running"], [])
-    assert await host.own(host.copies.latest, off=("web",), epoch=2).is_up()
+    assert await host.own(off=("web",), epoch=2).is_up()
     assert host.running() == ["db"]
 
 
 async def test_the_late_end_of_an_earlier_stop_is_no_shutdown(host, part, monkeypatch):
     await part.stop()
-    part = host.own(host.copies.latest, epoch=2)
+    part = host.own(epoch=2)
     with monkeypatch.context() as patch:
         active = dict.fromkeys(GUESTS, virsh.GuestCondition.ACTIVE)
         patch.setattr(virsh.Virsh, "conditions", AsyncMock(return_value=active))
@@ -151,9 +151,10 @@ async def test_a_guest_is_down_only_when_its_scope_is_empty(host, part, monkeypa
     members = host.write(
         f"sys/fs/cgroup/machine.slice/{scope}/libvirt/cgroup.procs", f"{helper.pid}"
     )
+    qemus = [find(host.files, guest) for guest in GUESTS]
     (part := host.part()).kill()
     assert await helper.wait() == -9
-    await until(lambda: not host.running())
+    await until(lambda: not any(one.is_alive for one in qemus))
     host.kill = lambda *_: None  # The file still lists that PID, which may be reused by now.
     with pytest.raises(PartError, match=f"process {helper.pid} of a guest does not end"):
         await part.stop()
@@ -184,16 +185,16 @@ async def test_without_libvirtd_nothing_is_concluded(host, part, fault, monkeypa
 async def test_a_new_owner_without_libvirtd_fails(host):
     host.switch("stopped")
     with pytest.raises(PartError, match=r"no guest can start.*failed to connect"):
-        await host.own("").is_up()
+        await host.own().is_up()
 
 
 async def test_the_guests_start_in_order_while_the_memory_lasts(host):
     host.define_all()
     host.set_memory(mib=100)
-    part = host.own(await host.pack(taken=GUESTS))
+    part = host.own()
     assert await part.is_up()
     assert host.running() == ["web"]
-    assert host.progress.guests[1].detail == "64 MiB of memory are needed, and 26 MiB are left"
+    assert host.note("db").detail == "64 MiB of memory are needed, and 26 MiB are left"
     host.set_memory(mib=200)
     assert await part.is_up()
     assert host.running() == ["db", "web"]
@@ -203,22 +204,29 @@ async def test_neither_autostart_nor_a_saved_state_breaks_a_takeover(host):
     host.define_all()
     host.write("etc/libvirt/qemu/autostart/web.xml")
     saved = host.write("var/lib/libvirt/qemu/save/web.save")
-    assert await host.own(await host.pack(taken=GUESTS)).is_up()
+    assert await host.own().is_up()
     assert host.running() == ["db", "web"] and not saved.exists()
 
 
 async def test_no_guest_starts_without_a_lease(host):
     host.define_all()
     host.mailbox.revoke_lease()
-    await host.own(await host.pack(taken=GUESTS)).is_up()
+    await host.own().is_up()
     assert host.running() == []
 
 
-async def test_a_dropped_guest_that_ignores_its_power_button_is_killed(host, part):
-    host.switch("db.deaf")
-    host.progress = host.progress._replace(setup=host.progress.setup._replace(timeout_ms=100))
-    await host.part(["db"]).drop()
-    assert host.running() == ["web"]
+async def test_a_stop_asks_all_guests_at_once(host, part, monkeypatch):
+    """A request can last until its guest is off, so one after the other could take too long."""
+    asked, shut_down = [], virsh.Virsh.shut_down
+
+    async def slowly(self, guest):
+        asked.append(guest)
+        await until(lambda: {*asked} == {*GUESTS})
+        await shut_down(self, guest)
+
+    monkeypatch.setattr(virsh.Virsh, "shut_down", slowly)
+    await part.stop()
+    assert all(last_stop.was_intended(host.files.log_file(guest)) for guest in GUESTS)
 
 
 async def test_the_hook_admits_a_guest_only_while_the_part_runs_it(host, part):

@@ -1,0 +1,452 @@
+"""Keeps a failover's guest area and this host's libvirt equal, while this host holds the failover.
+
+There is one rule. The host on which a guest is *at home* has the area follow its libvirt, and any
+other host restores the guest from the area before it can start. A guest is at home where it was
+last restored, where it has arrived and run, or where somebody has added it.
+
+* Only a host that has the arrays alone, and has since read the area, restores or adds a guest.
+* A host's own files add a guest that the area has already only if that guest runs on the arrays.
+* The daemon stores whatever the notes name, for as long as they name it. So if a bundle of the
+  former home arrives late, the present home replaces it again.
+
+`watch` runs beside the failover's other steps, which can take minutes. After a pivot to another
+disk, a takeover would use the old disk until the new bundle is stored.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, suppress
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+from mdcluster.core.model.failover import GUESTS_MAX, Duty, GuestState
+from mdcluster.failover.guests import checks
+from mdcluster.failover.guests.blobs import Blobs
+from mdcluster.failover.guests.bundles import Bundle, decode, encode
+from mdcluster.failover.guests.domain import Domain, GuestError
+from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.local import LocalGuest, LocalGuests, Scan
+from mdcluster.failover.guests.notes import GuestKeeper, assignment_of, note, notes_of
+from mdcluster.failover.guests.packing import Packer, restore_state
+from mdcluster.failover.guests.permits import GuestMark, Permits
+from mdcluster.failover.guests.receipts import Newer, Receipts
+from mdcluster.failover.guests.virsh import Virsh
+from mdcluster.failover.host.directory_watch import DirectoryWatch
+from mdcluster.failover.host.host import Host
+from mdcluster.failover.model.records import GuestProgress, HostSetup, PoolOrder
+from mdcluster.scheduling.workers import IoTimeoutError
+
+log = logging.getLogger("mdcluster.daemon")
+
+POLL_S: Final = 2.0
+ROUND_MIN_S: Final = 0.05
+"""The least time between two rounds, which a busy TPM would otherwise cause without end."""
+STORE_POLL_S: Final = 0.02
+STORE_WAIT_MS: Final = 10_000
+"""How long a stop or a migration waits for the daemon to store the last bundles."""
+FILES_DEADLINE_MS: Final = 20_000
+_ENDED: Final = (GuestState.OFF, GuestState.CRASHED)
+_RECORDS: Final = "--managed-save", "--snapshots-metadata", "--checkpoints-metadata"
+_T = TypeVar("_T")
+
+
+def libvirt_files(host: Host, setup: HostSetup) -> LibvirtFiles:
+    return LibvirtFiles(host.root / setup.libvirt_root.lstrip("/"))
+
+
+class Pool:
+    """It lasts for one epoch of the failover, or until the agent ends."""
+
+    def __init__(self, host: Host, keeper: GuestKeeper) -> None:
+        self._host, self._keeper = host, keeper
+        self._blobs, self._permits = Blobs(host.mailbox.directory), Permits(host.mailbox.directory)
+        self._lock, self._wake = asyncio.Lock(), asyncio.Event()
+        self._is_open = False
+        self._scan = Scan({}, {})
+        self._bundles: dict[str, Bundle] = {}  # by digest
+        self._stored: dict[str, Bundle | None] = {}  # by UUID; None if it cannot be read
+        self._editions: dict[str, object] | None = None  # since this host has had the arrays alone
+        self._on_arrays: dict[str, tuple[LocalGuest, bool]] = {}
+        self._tidied_turn: int | None = None
+        self._directories: list[Path] = []
+
+    @cached_property
+    def files(self) -> LibvirtFiles:
+        return libvirt_files(self._host, self._keeper.progress.setup)
+
+    @cached_property
+    def _local(self) -> LocalGuests:
+        return LocalGuests(self.files)
+
+    @cached_property
+    def _packer(self) -> Packer:
+        return Packer(self.files, self._keeper.progress.setup.node)
+
+    @cached_property
+    def _receipts(self) -> Receipts:
+        progress = self._keeper.progress
+        return Receipts(Path(progress.setup.state_dir), progress.job.group)
+
+    @property
+    def _latest_order(self) -> PoolOrder | None:
+        job, orders = self._keeper.progress.job, self._host.mailbox.plan().pools
+        return next((x for x in orders if (x.group, x.epoch) == (job.group, job.epoch)), None)
+
+    @property
+    def order(self) -> PoolOrder | None:
+        """The guest area's contents, or None until the daemon has read them in the present turn."""
+        order = self._latest_order
+        return (
+            order if order and order.turn == assignment_of(self._host, self._keeper).turn else None
+        )
+
+    async def in_thread(self, work: Callable[[], _T]) -> _T:
+        key = f"the guests' files of {self._keeper.progress.job.spec.name}"
+        try:
+            return await self._host.check_threads.run(key, FILES_DEADLINE_MS, work)
+        except (OSError, IoTimeoutError) as error:
+            raise GuestError(f"cannot use libvirt's files: {error}") from None
+
+    # --- following libvirt ---------------------------------------------------------------------
+
+    async def watch(self, on_change: Callable[[], None]) -> None:
+        """Follow libvirt's files for ever. Call back if a guest is defined, starts or ends."""
+        await self._wake.wait()  # Most failovers have no guests.
+        with closing(DirectoryWatch(self._wake.set)) as directories:
+            while True:
+                self._wake.clear()
+                if self._is_open:
+                    before = self._scan
+                    await self._round()
+                    directories.add(self._directories)
+                    if self._scan != before:
+                        on_change()
+                await asyncio.sleep(ROUND_MIN_S)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_S if self._is_open else None):
+                        await self._wake.wait()
+
+    async def follow(self) -> PoolOrder | None:
+        """Bring the notes up to date, and keep them so until `close`. The failover's layers and
+        mounts must be up. Return the order that the notes now agree with, if there is one."""
+        self._is_open = True
+        self._wake.set()
+        return await self._round()
+
+    async def refresh(self) -> None:
+        """Bring the notes up to date for a stop, in which the layers and mounts may be gone."""
+        if self._is_open or any(one.is_home for one in self._keeper.progress.guests):
+            await self._round()
+
+    def close(self) -> None:
+        self._is_open = False
+
+    async def _round(self) -> PoolOrder | None:
+        async with self._lock:
+            order, problems = self.order, list[str]()
+            order = None if order and order.error else order
+            try:
+                self._scan = await self.in_thread(partial(self._look, order))
+                self._forget_and_rename()
+                if order and self._may_add:
+                    problems += await self._add(order)
+                else:
+                    self._editions = None
+                    await self._note_namesakes()
+                problems += await self._pack_all()
+            except GuestError as error:
+                order, problems = None, [str(error)]
+            self._save(order, problems)
+            return order
+
+    def _look(self, order: PoolOrder | None) -> Scan:
+        if order:
+            self._stored = {uuid: self._bundle(uuid, digest) for uuid, digest in order.bundles}
+        scan = self._local.scan()
+        homes = (x for one in self._keeper.progress.guests if (x := scan.guests.get(one.uuid)))
+        own = (path for guest in homes for path in self._packer.directories(guest.domain))
+        self._directories = [*self._local.directories, *own]
+        return scan
+
+    def _bundle(self, uuid: str, digest: str) -> Bundle | None:
+        if digest and digest not in self._bundles:
+            with suppress(GuestError, FileNotFoundError):
+                self._bundles[digest] = decode(self._blobs.get(digest), uuid)
+        return self._bundles.get(digest)
+
+    def _last_bundle(self, known: GuestProgress) -> Bundle | None:
+        return self._bundle(known.uuid, known.digest) or self._stored.get(known.uuid)
+
+    @property
+    def _may_add(self) -> bool:
+        is_alone = assignment_of(self._host, self._keeper).duty is Duty.ALONE
+        return is_alone and not self._keeper.progress.duty.is_admitting
+
+    def _named(self, name: str) -> LocalGuest | None:
+        return next((one for one in self._scan.guests.values() if one.name == name), None)
+
+    def _forget_and_rename(self) -> None:
+        for known in self._keeper.progress.guests:
+            if not known.is_home or known.name in self._scan.errors:
+                continue
+            guest = self._scan.guests.get(known.uuid) if known.uuid else self._named(known.name)
+            if guest:
+                if (guest.name, guest.domain.uuid) != (known.name, known.uuid):
+                    self._replace(known, known._replace(name=guest.name, uuid=guest.domain.uuid))
+            elif known.uuid and known.name != self._keeper.progress.duty.guest:
+                # libvirt forgets a transient guest whenever it ends, also in a crash.
+                last = self._last_bundle(known)
+                if last and (last.xml or known.state in _ENDED):
+                    self._remove(known, "it is no longer defined")
+
+    def _replace(self, old: GuestProgress | None, new: GuestProgress) -> None:
+        """The permit comes first, since the hook asks for it as soon as the guest is listed."""
+        if self._permits.has(self._keeper.progress.job.spec.name, GuestMark.TAKES_GUESTS):
+            self._permits.give(new.name, GuestMark.MAY_START)
+        progress, gone = self._keeper.progress, {new.name, old.name if old else new.name}
+        self._keeper.note_guests(
+            (*(one for one in progress.guests if one.name not in gone), new),
+            pool=progress.pool and (*(x for x in progress.pool if x not in gone), new.name),
+            deleted=tuple(uuid for uuid in progress.deleted if uuid != new.uuid),
+        )
+
+    def _remove(self, known: GuestProgress, why: str) -> None:
+        if (order := self._latest_order) is None or order.is_fixed:
+            return
+        log.info("guest %s: it leaves the failover, because %s", known.name, why)
+        progress = self._keeper.progress
+        self._keeper.note_guests(
+            tuple(one for one in progress.guests if one.name != known.name),
+            deleted=(*progress.deleted, known.uuid)[-2 * GUESTS_MAX :],
+        )
+        self._receipts.remove(known.uuid)
+
+    # --- new guests ----------------------------------------------------------------------------
+
+    async def _add(self, order: PoolOrder) -> list[str]:
+        """Make the guests at home that this host adds, and note those that it has yet to restore.
+        Return why a guest is left out."""
+        if self._editions is None:
+            self._editions = {uuid: one.edition for uuid, one in self._scan.guests.items()}
+        problems, stored_names = [], self._stored_names()
+        for uuid, guest in self._scan.guests.items():
+            known = notes_of(self._keeper).get(guest.name)
+            if (known and known.is_home) or stored_names.get(guest.name, uuid) != uuid:
+                continue
+            if not await self.in_thread(partial(self._joins, guest, order)) or not self._may_add:
+                continue
+            if len({*self._names(), guest.name}) > GUESTS_MAX:
+                cause = f"a failover has at most {GUESTS_MAX} guests"
+                problems.append(f"{guest.name} is not protected, because {cause}")
+                continue
+            log.info("guest %s: it is taken from libvirt on this host", guest.name)
+            state = GuestState.RUNNING if guest.is_running else _first_state(guest.name, order)
+            self._replace(None, GuestProgress(guest.name, state, is_home=True, uuid=uuid))
+        self._note_stored(order)
+        return problems
+
+    def _joins(self, guest: LocalGuest, order: PoolOrder) -> bool:
+        uuid, progress = guest.domain.uuid, self._keeper.progress
+        stored = self._stored.get(uuid)
+        if order.is_fixed and uuid not in self._stored:
+            return False
+        is_named = order.is_import and guest.name in progress.job.spec.guests
+        if not (is_named or guest.name in newly_named(self._keeper) or self._is_ours(guest)):
+            return False
+        if order.is_import:
+            digest = dict(order.bundles).get(uuid, "")
+            if self._receipts.newer(guest, self._packer, digest) is Newer.HOST:
+                return True
+        if guest.is_running or (stored and stored.is_stub and stored.author == progress.setup.node):
+            return True
+        is_edited = self._editions is not None and self._editions.get(uuid) != guest.edition
+        is_wanted = is_edited or guest.name in newly_named(self._keeper)
+        return is_wanted and (stored is None or stored.is_stub)
+
+    def _is_ours(self, guest: LocalGuest) -> bool:
+        stored = self._stored.get(guest.domain.uuid)
+        if stored and not stored.is_stub and stored.domain.disks == guest.domain.disks:
+            return True
+        known, verdict = self._on_arrays.get(guest.domain.uuid, (None, False))
+        if known is not guest:
+            verdict = checks.uses_arrays(self.files, guest.domain, self._keeper.progress.job.spec)
+            self._on_arrays[guest.domain.uuid] = guest, verdict
+        return verdict
+
+    async def _note_namesakes(self) -> None:
+        """Keep a running guest that only has the name of one in the area from passing as that."""
+        names, before = self._stored_names(), self._keeper.progress.guests
+        running = [x for x in self._scan.guests.values() if x.is_running and x.name in names]
+        others = [x.name for x in running if not await self.in_thread(partial(self._is_ours, x))]
+        if {*others} != {one.name for one in before if one.is_shadowed}:
+            notes = {x.name: x for x in self._keeper.progress.guests if not x.is_shadowed}
+            notes |= {name: GuestProgress(name, is_shadowed=True) for name in others}
+            self._keeper.note_guests((*notes.values(),))
+
+    def _stored_names(self) -> dict[str, str]:
+        """Return the UUID of each guest in the area that is not at home here, nor deleted."""
+        progress, names = self._keeper.progress, {}
+        passed = {*progress.deleted, *(one.uuid for one in progress.guests if one.is_home)}
+        for uuid, bundle in self._stored.items():
+            if uuid not in passed:
+                known = bundle or self._scan.guests.get(uuid)
+                names[known.domain.name if known else uuid] = uuid
+        return names
+
+    def _note_stored(self, order: PoolOrder) -> None:
+        before = notes_of(self._keeper)
+        notes = {name: one for name, one in before.items() if one.is_home}
+        for name, uuid in self._stored_names().items():
+            if name not in notes:
+                known = before.get(name) or GuestProgress(name, _first_state(name, order))
+                other = self._scan.guests.get(uuid) or self._named(name)
+                is_shadowed = other is not None and other.is_running
+                notes[name] = known._replace(uuid=uuid, is_shadowed=is_shadowed)
+        for name in {*order.known} - notes.keys() if order.is_import else ():
+            notes[name] = before.get(name) or GuestProgress(name)  # Its start will say why not.
+        self._keeper.note_guests((*notes.values(),))
+
+    # --- the bundles ---------------------------------------------------------------------------
+
+    async def _pack_all(self) -> list[str]:
+        problems = []
+        for known in self._keeper.progress.guests:
+            guest, error = self._scan.guests.get(known.uuid), self._scan.errors.get(known.name)
+            is_sent = known.name == self._keeper.progress.duty.guest
+            if known.is_home and is_sent and not (guest and guest.is_running):
+                note(self._keeper, known.name, is_home=False, digest="")
+            elif known.is_home and guest:
+                try:
+                    await self._pack(known, guest)
+                except GuestError as failure:
+                    error = str(failure)
+            if known.is_home and error:
+                problems.append(f"cannot store the guest {known.name}: {error}")
+        return problems
+
+    async def _pack(self, known: GuestProgress, guest: LocalGuest) -> None:
+        last, is_off = self._last_bundle(known), known.state is GuestState.OFF
+        bundle = await self.in_thread(partial(self._packer.pack, guest, last, is_off=is_off))
+        if known.digest and bundle is last:
+            return
+        is_named = known.name in self._keeper.progress.job.spec.guests
+        has_other_disks = last is not None and last.domain.disks != bundle.domain.disks
+        if has_other_disks and not is_named and not await self._stays(bundle.domain):
+            self._remove(known, "it has no disk on the arrays any more")
+            return
+        digest = await self.in_thread(lambda: self._blobs.put(encode(bundle)))
+        self._bundles[digest] = bundle
+        note(self._keeper, known.name, digest=digest)
+        await self.in_thread(partial(self._receipts.put, bundle, digest))
+
+    async def _stays(self, domain: Domain) -> bool:
+        spec = self._keeper.progress.job.spec
+        return await self.in_thread(partial(checks.uses_arrays, self.files, domain, spec))
+
+    def _names(self) -> tuple[str, ...]:
+        names = {*self._stored_names(), *notes_of(self._keeper)}
+        first = [name for name in self._keeper.progress.job.spec.guests if name in names]
+        return (*first, *sorted(names - {*first}))
+
+    def _save(self, order: PoolOrder | None, problems: Iterable[str]) -> None:
+        progress = self._keeper.progress
+        used = {one.digest for one in progress.guests}
+        used |= {one.digest for one in order.bundles} if order else self._bundles.keys()
+        self._bundles = {digest: one for digest, one in self._bundles.items() if digest in used}
+        pool = self._names() if order else progress.pool
+        self._keeper.note_guests(progress.guests, pool=pool, pool_problems=(*problems,))
+
+    async def wait_until_stored(self, is_wanted: Callable[[], bool] = lambda: True) -> None:
+        """Wait for a limited time, since the daemon reports a bundle that it cannot store."""
+        deadline_ms = self._host.now_ms() + STORE_WAIT_MS
+        while any(self._unstored()):
+            if self._host.now_ms() >= deadline_ms or not is_wanted():
+                return
+            await asyncio.sleep(STORE_POLL_S)
+
+    def _unstored(self) -> Iterator[str]:
+        order, progress = self._latest_order, self._keeper.progress
+        stored = dict(order.bundles if order else ())
+        yield from (uuid for uuid in progress.deleted if uuid in stored)
+        yield from (x.uuid for x in progress.guests if x.digest and x.digest != stored.get(x.uuid))
+
+    # --- restoring -----------------------------------------------------------------------------
+
+    async def remove_leftovers(self, virsh: Virsh, order: PoolOrder) -> None:
+        """Undefine the guests that were deleted or renamed since they were last on this host.
+
+        libvirt would refuse another guest with that name or UUID, and a user could start them.
+        """
+        if self._tidied_turn == order.turn or order.is_fixed:
+            return
+        async with self._lock:
+            names = self._stored_names()
+            for uuid, guest in self._scan.guests.items():
+                stored, known = self._stored.get(uuid), notes_of(self._keeper).get(guest.name)
+                if guest.is_running or (known and known.is_home and known.uuid == uuid):
+                    continue
+                if stored and not stored.is_stub:
+                    if stored.domain.name != guest.name or not stored.xml:
+                        await _undefine(virsh, guest, "--keep-nvram")
+                elif uuid not in self._stored and self._receipts.is_leftover(guest):
+                    # The cluster's state must agree, so that a damaged area deletes nothing.
+                    is_unknown = guest.name not in order.known and not order.is_import
+                    if guest.name in names or is_unknown:
+                        await _undefine(virsh, guest, "--nvram")
+                        self._receipts.remove(uuid)
+            self._tidied_turn = order.turn
+
+    async def restore(self, name: str, virsh: Virsh) -> Bundle:
+        """Make the guest at home here, if it is not yet, and return its bundle.
+
+        Call this only while this host has the arrays alone, and `follow` has returned an order.
+        """
+        async with self._lock:
+            known = notes_of(self._keeper).get(name, GuestProgress(name))
+            bundle = self._usable(known)
+            await self.in_thread(
+                partial(restore_state, self.files, bundle, only_missing=known.is_home)
+            )
+            if known.is_home:
+                return bundle
+            if bundle.xml not in ("", await self.in_thread(partial(self.files.definition, name))):
+                await virsh.define(bundle.xml)
+            note(self._keeper, name, is_home=True)
+            self._wake.set()
+            return bundle
+
+    def _usable(self, known: GuestProgress) -> Bundle:
+        if known.is_shadowed:
+            cause = "a guest with its name or UUID runs on this host, with other disks"
+            raise GuestError(f"{cause}; shut that one down")
+        if not known.uuid:
+            raise GuestError("it is not defined on this host; see virsh list --all")
+        bundle = self._last_bundle(known)
+        if (bundle is None or bundle.is_stub) and known.is_home:
+            raise GuestError("; ".join(self._keeper.progress.pool_problems) or "it has no bundle")
+        if bundle is None:
+            raise GuestError("its definition on the array is damaged; define it with virsh define")
+        if bundle.is_stub:
+            cure = f"move the failover to {bundle.author}, where it last ran"
+            raise GuestError(f"the array had no room for its definition; {cure}")
+        return bundle
+
+
+def newly_named(keeper: GuestKeeper) -> set[str]:
+    """Return the guests that the present change of the failover's settings adds to `--guest`."""
+    change = keeper.progress.change
+    return (
+        {*change.target.guests} - {*change.former.guests} if change and not change.error else set()
+    )
+
+
+def _first_state(name: str, order: PoolOrder) -> GuestState:
+    return GuestState.UNSTARTED if name in order.known and name not in order.off else GuestState.OFF
+
+
+async def _undefine(virsh: Virsh, guest: LocalGuest, variables_option: str) -> None:
+    log.info("guest %s: its outdated definition on this host is removed", guest.name)
+    with suppress(GuestError):  # A start that it hinders says so.
+        await virsh.call_on("undefine", guest.name, variables_option, *_RECORDS)

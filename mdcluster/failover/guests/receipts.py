@@ -1,0 +1,70 @@
+"""What this host's libvirt had of each guest when the guest was last at home here. All calls block.
+
+A receipt tells a leftover of an earlier run from a guest that somebody has defined or changed here
+since. No start depends on one: without it, a leftover stays, and an import is refused.
+"""
+
+import json
+from contextlib import suppress
+from enum import Enum, auto
+from pathlib import Path
+from typing import NamedTuple
+
+from mdcluster.failover.guests.bundles import Bundle
+from mdcluster.failover.guests.local import LocalGuest
+from mdcluster.failover.guests.packing import Packer
+from mdcluster.host.files import Sync, replace_file
+from mdcluster.metadata.guest_area import digest_of
+
+
+class Receipt(NamedTuple):
+    """Each field is a digest."""
+
+    definition: str = ""
+    files: str = ""  # of the definition, the UEFI variables and the TPM state
+    bundle: str = ""
+
+
+class Newer(Enum):
+    """The place of a guest's newest files, when a failover is set up on an array."""
+
+    HOST = auto()
+    AREA = auto()
+    UNKNOWN = auto()  # Both have changed, or this host has never had the stored guest.
+
+
+def _files_digest(bundle: Bundle) -> str:
+    return digest_of(repr((bundle.xml, bundle.variables, sorted(bundle.tpm.items()))).encode())
+
+
+class Receipts:
+    def __init__(self, state_dir: Path, failover: str) -> None:
+        self._directory = state_dir / "pools" / failover
+
+    def get(self, uuid: str) -> Receipt:
+        with suppress(OSError, ValueError, TypeError):
+            return Receipt(*json.loads((self._directory / uuid).read_bytes()))
+        return Receipt()
+
+    def put(self, bundle: Bundle, digest: str) -> None:
+        receipt = Receipt(digest_of(bundle.xml.encode()), _files_digest(bundle), digest)
+        with suppress(OSError):
+            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            data = json.dumps(receipt).encode()
+            replace_file(self._directory / bundle.domain.uuid, data, Sync.NOTHING, mode=0o600)
+
+    def remove(self, uuid: str) -> None:
+        with suppress(OSError):
+            (self._directory / uuid).unlink()
+
+    def is_leftover(self, guest: LocalGuest) -> bool:
+        is_unchanged = self.get(guest.domain.uuid).definition == digest_of(guest.xml.encode())
+        return is_unchanged and not guest.is_running
+
+    def newer(self, guest: LocalGuest, packer: Packer, stored_digest: str) -> Newer:
+        """Compare this host's files of a guest with its bundle in the guest area, if it has one."""
+        receipt = self.get(guest.domain.uuid)
+        if guest.is_running or stored_digest in ("", receipt.bundle):
+            return Newer.HOST
+        is_leftover = receipt.files == _files_digest(packer.pack(guest, None))
+        return Newer.AREA if is_leftover else Newer.UNKNOWN

@@ -1,0 +1,363 @@
+"""The daemon's part in keeping each failover's guests in the guest area of its first array.
+
+On a holder, it stores the bundles that the agent's report names, and tells the agent which bundles
+the area has. On any candidate, it keeps the area's definitions at hand for the checks.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, NamedTuple
+
+from mdcluster.core.model.failover import Action, Failover, Order
+from mdcluster.core.model.ids import ArrayId, NodeId
+from mdcluster.core.node import Node
+from mdcluster.core.rules.failover.guests import guest_names, has_guests
+from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
+from mdcluster.core.rules.failover.migration import as_seen_by
+from mdcluster.errors import MdclusterError
+from mdcluster.failover.guests.blobs import Blobs
+from mdcluster.failover.guests.bundles import decode, encode
+from mdcluster.failover.guests.domain import Domain, GuestError
+from mdcluster.failover.model.records import Mailbox, PoolOrder, Progress, Report, StoredBundle
+from mdcluster.runtime.calls import GUESTS_PROBLEMS
+from mdcluster.runtime.guest_area import AreaLostError, GuestArea, Index, NoRoomError
+from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.scheduling.clock import boottime_ms
+from mdcluster.scheduling.tasks import start_monitor
+
+log = logging.getLogger("mdcluster.daemon")
+
+PERIOD_S: Final = 2.0
+RETRY_S: Final = 0.25
+CALL_S: Final = 10.0
+PATIENCE_MS: Final = 5000
+"""A failure is reported only after this time, since an election or a path's failure soon passes."""
+NO_ROOM_RETRY_MS: Final = 30_000
+
+
+class Definition(NamedTuple):
+    """What the checks need of a stored bundle."""
+
+    domain: Domain
+    author: str
+    is_stub: bool
+
+
+@dataclass(slots=True)
+class _Pool:
+    wake: asyncio.Event = field(default_factory=asyncio.Event)
+    task: asyncio.Task[None] | None = None
+    digests: Mapping[str, str] | None = None  # by UUID, as last read; '' for an unreadable bundle
+    definitions: dict[str, Definition] = field(default_factory=dict)  # by digest
+    core_order: Order | None = None
+    order: PoolOrder | None = None
+    is_stored: bool = False  # The area has had all that the agent has named in this epoch.
+    is_verified: bool = False
+    oversized: dict[str, int] = field(default_factory=dict)  # when each digest last had no room
+    failing_since_ms: int | None = None
+    error: str = ""
+    holders_problems: tuple[str, ...] = ()
+
+
+class Pools:
+    def __init__(
+        self,
+        node: Node,
+        calls: RemoteCalls,
+        area: GuestArea,
+        mailbox: Mailbox,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._node, self._calls, self._area, self._on_change = node, calls, area, on_change
+        self._blobs, self._report = Blobs(mailbox.directory), mailbox.report()
+        self._pools: dict[ArrayId, _Pool] = {}
+
+    def close(self) -> None:
+        for pool in self._pools.values():
+            if pool.task:
+                pool.task.cancel()
+
+    def failovers(self) -> list[Failover]:
+        """Return the failovers with guests that run here, or may come here."""
+        config, cluster = self._node.config, self._node.stable_state.cluster
+        return [
+            failover
+            for failover in cluster.failovers
+            if has_guests(failover)
+            and not config.spectator
+            and (self.holds(failover) or config.name in (failover.config.nodes or [config.name]))
+        ]
+
+    def owns(self, failover: Failover) -> bool:
+        return failover.ownership is not None and failover.ownership.owner.node == self._me
+
+    def holds(self, failover: Failover) -> bool:
+        return self.owns(as_seen_by(failover, self._me))
+
+    @property
+    def _me(self) -> NodeId:
+        return self._node.env.me.node
+
+    # --- for the agent, the core and the checks ------------------------------------------------
+
+    def update(self) -> None:
+        """Begin or end the work for each failover, after a change of the cluster's state."""
+        keys = {failover.key for failover in self.failovers()}
+        for key in self._pools.keys() - keys:
+            if task := self._pools.pop(key).task:
+                task.cancel()
+            self._prune()
+        for key in keys - self._pools.keys():
+            pool = self._pools[key] = _Pool()
+            pool.task = start_monitor("guest area", partial(self._run, key, pool))
+
+    def on_order(self, order: Order) -> None:
+        self.update()
+        if (pool := self._pools.get(order.group)) is None:
+            return
+        earlier = pool.core_order
+        if earlier is None or earlier.epoch != order.epoch:
+            pool.core_order, pool.order = order, None
+            pool.is_stored = pool.is_verified = False
+        elif order.action is Action.RUN:
+            pool.core_order = order
+        pool.wake.set()
+
+    def on_report(self, report: Report) -> None:
+        before, self._report = self._report, report
+        for key, pool in self._pools.items():
+            if _wanted(_run_in(before, key)) != _wanted(_run_in(report, key)):
+                pool.wake.set()
+
+    def orders(self) -> tuple[PoolOrder, ...]:
+        return tuple(pool.order for pool in self._pools.values() if pool.order)
+
+    def listed_guests(self) -> tuple[str, ...]:
+        return tuple(name for failover in self.failovers() for name in guest_names(failover))
+
+    def names(self, run: Progress) -> tuple[str, ...] | None:
+        """Return the guests for the cluster's state, or None to leave that as it is.
+
+        The first list ends the import, so it waits until the area has the guests.
+        """
+        failover = failover_of(self._node.stable_state.cluster, run.job.group)
+        pool = self._pools.get(ArrayId(run.job.group))
+        if not (failover and pool and pool.order and pool.order.epoch == run.job.epoch):
+            return None
+        return run.pool if pool.is_stored or failover.pool is not None else None
+
+    def definitions(self, key: ArrayId) -> list[Definition]:
+        """Return those that were in the area at the last reading."""
+        pool = self._pools.get(key, _Pool())
+        return [pool.definitions[x] for x in (pool.digests or {}).values() if x]
+
+    def version(self, key: ArrayId) -> object:
+        return [one.domain.xml for one in self.definitions(key)]
+
+    def problems(self, failover: Failover) -> tuple[str, ...]:
+        """Return why a guest would not start from its newest files on this host."""
+        pool = self._pools.get(failover.key, _Pool())
+        if self.holds(failover):
+            return (*self.holders_problems(failover.key), *pool.holders_problems)
+        if failover.importer not in ("", self._node.config.name):
+            return (_not_imported(failover), *pool.holders_problems)
+        return (*self._area_problems(pool), *pool.holders_problems)
+
+    def holders_problems(self, key: ArrayId) -> tuple[str, ...]:
+        """Return why the area lacks the newest bundle of a guest that is at home here."""
+        pool, run = self._pools.get(key, _Pool()), _run_in(self._report, key)
+        return (*self._area_problems(pool), *(run.pool_problems if run else ()))
+
+    def _area_problems(self, pool: _Pool) -> Iterator[str]:
+        if pool.error:
+            yield pool.error
+        for uuid, digest in (pool.digests or {}).items():
+            if not digest:
+                yield f"the definition of the guest with UUID {uuid} is damaged on the array"
+            elif (one := pool.definitions[digest]).is_stub:
+                cause = f"the array has no room for the definition of {one.domain.name}"
+                cure = "undefine unused guests, or move some to another failover"
+                yield f"{cause}, so it can start only on {one.author}; {cure}"
+
+    async def read(self, key: ArrayId) -> tuple[Mapping[str, str], list[Definition]]:
+        """Return the digests by UUID and the definitions in any array's area, as it is now."""
+        pool = _Pool(definitions={**self._pools.get(key, _Pool()).definitions})
+        await self._load(key, pool, await self._index(key, may_be_lost=True), is_holder=False)
+        return pool.digests or {}, [*pool.definitions.values()]
+
+    # --- the rounds ----------------------------------------------------------------------------
+
+    async def _run(self, key: ArrayId, pool: _Pool) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._ask_holders(key, pool))
+            while True:
+                pool.wake.clear()
+                before = pool.order, pool.is_stored
+                await self._round(key, pool)
+                if (pool.order, pool.is_stored) != before:
+                    self._on_change()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(RETRY_S if pool.failing_since_ms else PERIOD_S):
+                        await pool.wake.wait()
+
+    async def _round(self, key: ArrayId, pool: _Pool) -> None:
+        if (failover := failover_of(self._node.stable_state.cluster, key)) is None:
+            return
+        # The order is taken first, so that the reading is later than the end of the last turn.
+        order, held = pool.core_order, as_seen_by(failover, self._me).ownership
+        if not (order and held and (held.owner.node, held.epoch) == (self._me, order.epoch)):
+            order = pool.order = None
+        try:
+            run = _run_in(self._report, key)
+            has_all = run is not None and run.pool is not None and _is_all_home(run)
+            may_be_lost = order is not None and (has_all or bool(failover.importer))
+            index = await self._index(key, may_be_lost=may_be_lost)
+            await self._load(key, pool, index, is_holder=order is not None)
+            if order:
+                self._instruct(failover, pool, order)
+                await self._store(failover, pool, order, index)
+            self._prune()
+        except (MdclusterError, OSError) as error:
+            self._note_failure(pool, order, f"cannot use the guests' definitions: {error}")
+        else:
+            pool.failing_since_ms, pool.error = None, ""
+
+    async def _index(self, key: ArrayId, *, may_be_lost: bool) -> Index:
+        """An area that has lost its list counts as empty only where all guests are at hand."""
+        try:
+            return await self._area.index(key)
+        except AreaLostError:
+            if not may_be_lost:
+                raise
+            return Index({}, is_mirrored=True, room_bytes=0)
+
+    def _note_failure(self, pool: _Pool, order: Order | None, text: str) -> None:
+        pool.failing_since_ms = pool.failing_since_ms or boottime_ms()
+        if boottime_ms() - pool.failing_since_ms < PATIENCE_MS:
+            return
+        if not pool.error:
+            log.warning("%s", text)
+        pool.error = clipped(text)
+        if order and not (pool.order and pool.order[1:3] == (order.epoch, order.turn)):
+            pool.order = PoolOrder(order.group, order.epoch, order.turn, error=pool.error)
+
+    async def _load(self, key: ArrayId, pool: _Pool, index: Index, *, is_holder: bool) -> None:
+        digests, definitions = dict.fromkeys(index.digests, ""), {}
+        for uuid, digest in index.digests.items():
+            known = pool.definitions.get(digest)
+            if digest and (known is None or (is_holder and not self._blobs.has(digest))):
+                known = await self._fetch(key, uuid, digest, is_holder=is_holder)
+            if known:
+                digests[uuid], definitions[digest] = digest, known
+        pool.digests, pool.definitions = digests, definitions
+
+    async def _fetch(
+        self, key: ArrayId, uuid: str, digest: str, *, is_holder: bool
+    ) -> Definition | None:
+        """Return None if this one bundle is damaged, which must not keep the other guests down."""
+        try:
+            bundle = decode(data := await self._area.read(key, uuid, digest), uuid)
+        except MdclusterError:
+            if (await self._area.index(key)).digests.get(uuid) != digest:
+                raise GuestError("they keep changing") from None
+            return None
+        if is_holder:
+            self._blobs.put(data)
+        return Definition(bundle.domain, bundle.author, bundle.is_stub)
+
+    def _instruct(self, failover: Failover, pool: _Pool, order: Order) -> None:
+        is_import = failover.importer == self._node.config.name
+        before, pool.order = (
+            pool.order,
+            PoolOrder(
+                order.group,
+                order.epoch,
+                order.turn,
+                tuple(map(StoredBundle._make, sorted((pool.digests or {}).items()))),
+                order.guests,
+                order.off,
+                is_import,
+                error="" if is_import or not failover.importer else _not_imported(failover),
+            ),
+        )
+        if pool.order != before:
+            self._on_change()
+
+    async def _store(self, failover: Failover, pool: _Pool, order: Order, index: Index) -> None:
+        run = _run_in(self._report, failover.key)
+        if run is None or run.job.epoch != order.epoch:
+            return
+        wanted, stored, now_ms = _wanted(run), pool.digests or {}, boottime_ms()
+        pool.oversized = {
+            x: at_ms for x, at_ms in pool.oversized.items() if now_ms - at_ms < NO_ROOM_RETRY_MS
+        }
+        changes = {
+            uuid: self._blobs.get(digest) if digest else None
+            for uuid, digest in wanted.items()
+            if stored.get(uuid) != digest and digest not in pool.oversized
+        }
+        # Even a write without changes repairs a member, as after a failed attempt.
+        if changes or pool.failing_since_ms or not (index.is_mirrored and pool.is_verified):
+            await self._write(failover.key, pool, changes, wanted)
+            pool.is_verified = True
+        if changes:
+            pool.wake.set()
+        elif run.pool is not None and not run.pool_problems:
+            pool.is_stored = True
+
+    async def _write(
+        self,
+        key: ArrayId,
+        pool: _Pool,
+        changes: Mapping[str, bytes | None],
+        digests: Mapping[str, str | None],
+    ) -> None:
+        """Store a stub for a bundle that has no room, so that no other host starts its guest."""
+        try:
+            await self._area.write(key, changes)
+        except NoRoomError as error:
+            failed = {uuid: data for uuid in error.guests if (data := changes.get(uuid))}
+            await self._area.write(key, {x: encode(decode(y, x).stub()) for x, y in failed.items()})
+            pool.oversized |= {digests[uuid] or "": boottime_ms() for uuid in failed}
+
+    def _prune(self) -> None:
+        kept = {one.digest for run in self._report.runs for one in run.guests}
+        self._blobs.prune(kept | {x.digest for order in self.orders() for x in order.bundles})
+
+    async def _ask_holders(self, key: ArrayId, pool: _Pool) -> None:
+        """Only the host on which a guest runs sees its devices, and knows if its bundle is old."""
+        while True:
+            failover, found = failover_of(self._node.stable_state.cluster, key), list[str]()
+            for node in _holders(failover) - {self._me} if failover else ():
+                with suppress(MdclusterError):  # A lost holder is reported elsewhere.
+                    found += await self._calls.call(node, GUESTS_PROBLEMS, key, CALL_S)
+            pool.holders_problems = tuple(map(clipped, found))
+            await asyncio.sleep(PERIOD_S)
+
+
+def _holders(failover: Failover) -> set[NodeId]:
+    holdings = failover.ownership, failover.migration.holding if failover.migration else None
+    return {one.owner.node for one in holdings if one}
+
+
+def _run_in(report: Report, key: str) -> Progress | None:
+    return next((run for run in report.runs if run.job.group == key), None)
+
+
+def _is_all_home(run: Progress) -> bool:
+    return {*(run.pool or ())} <= {one.name for one in run.guests if one.digest}
+
+
+def _wanted(run: Progress | None) -> dict[str, str | None]:
+    """Return the digest that the area is to have for each UUID, or None for no bundle."""
+    if run is None:
+        return {}
+    return {**dict.fromkeys(run.deleted), **{x.uuid: x.digest for x in run.guests if x.digest}}
+
+
+def _not_imported(failover: Failover) -> str:
+    return f"only {failover.importer} has the guests' definitions, until it has started them once"
