@@ -10,7 +10,7 @@ from mdcluster.members.errors import MembersError
 from mdcluster.members.guest_area import erase_guest_area
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
-from mdcluster.metadata.guest_area import Region
+from mdcluster.metadata.guest_area import GuestRegion
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES, HEADER_BYTES, HEADER_COPIES
 from mdcluster.metadata.scan import other_version_superblocks
 from mdcluster.metadata.superblock import BLOCK, SECTOR, SUPER_OFFSET_BYTES
@@ -31,7 +31,7 @@ def erase(seen: DeviceScan, check: Callable[[], None]) -> None:
         with DeviceWriter(path, check) as gated:
             if now.header is not None and now.superblock is not None:
                 data_bytes = now.superblock.data_offset_sectors * SECTOR
-                erase_guest_area(gated, Region(now.header.area.end_bytes, data_bytes))
+                erase_guest_area(gated, GuestRegion(now.header.area.end_bytes, data_bytes))
             for offset, length in blocks:
                 gated.write(offset, bytes(length))
     finally:

@@ -17,11 +17,11 @@ from mdcluster.metadata.errors import DeviceError, DeviceLocation, MetadataError
 from mdcluster.metadata.guest_area import (
     DIRECTORY_BYTES,
     DIRECTORY_COPIES,
+    BlobPlacement,
     Directory,
     Extent,
+    GuestRegion,
     Owner,
-    Placement,
-    Region,
     decode_directory,
     digest_of,
     encode_directory,
@@ -31,7 +31,7 @@ from mdcluster.metadata.superblock import BLOCK, SECTOR
 _ZERO_WRITE_BYTES: Final = 1024 * 1024
 
 
-class Copies(NamedTuple):
+class DirectoryCopies(NamedTuple):
     """The two copies of a member's directory. A copy that was never written is None."""
 
     first: Directory | None
@@ -45,22 +45,22 @@ class Copies(NamedTuple):
         return all((one or Directory()) == directory for one in self)
 
 
-def region_of(state: ArrayState) -> Region:
+def region_of(state: ArrayState) -> GuestRegion:
     """Return the same region for all members, even for a removed one that may yet return."""
     end_sectors = min(one.data_offset_sectors for one in (*state.members, *state.removed))
-    return Region(area_layout(state).end_bytes, end_sectors * SECTOR)
+    return GuestRegion(area_layout(state).end_bytes, end_sectors * SECTOR)
 
 
-def lost_directory(region: Region) -> Directory:
+def lost_directory(region: GuestRegion) -> Directory:
     return Directory(reserved_blocks=region.block_count, is_lost=True)
 
 
-def read_copies(path: str, region: Region, owner: Owner | None) -> Copies:
+def read_copies(path: str, region: GuestRegion, owner: Owner | None) -> DirectoryCopies:
     """Read the directory of `owner`, or with None that of any array. A bad copy reads as lost.
 
     Raise MetadataError if an I/O error may hide the only good copy."""
     if not region.block_count:
-        return Copies(None, None)
+        return DirectoryCopies(None, None)
     failures: list[DeviceError] = []
 
     def read_copy(reader: DeviceReader, copy: int) -> Directory | None:
@@ -82,23 +82,27 @@ def read_copies(path: str, region: Region, owner: Owner | None) -> Copies:
         )
 
     with DeviceReader(path) as reader:
-        copies = Copies(read_copy(reader, 0), read_copy(reader, 1))
+        copies = DirectoryCopies(read_copy(reader, 0), read_copy(reader, 1))
         if copies.newest.is_lost and not failures:  # Each read may have met the writer.
-            copies = Copies(read_copy(reader, 0), read_copy(reader, 1))
+            copies = DirectoryCopies(read_copy(reader, 0), read_copy(reader, 1))
     if failures and copies.newest.is_lost:
         raise failures[0]
     return copies
 
 
 def write_directory(
-    gated: DeviceWriter, region: Region, owner: Owner, directory: Directory, before: Copies
+    gated: DeviceWriter,
+    region: GuestRegion,
+    owner: Owner,
+    directory: Directory,
+    before: DirectoryCopies,
 ) -> None:
     raw = encode_directory(directory, owner)
     for copy in sorted(range(DIRECTORY_COPIES), key=lambda copy: before[copy] == before.newest):
         gated.write(region.directory_offset_bytes(copy), raw)
 
 
-def read_blob(path: str, region: Region, placement: Placement) -> bytes | None:
+def read_blob(path: str, region: GuestRegion, placement: BlobPlacement) -> bytes | None:
     """Return the blob, or None if the blocks hold something else."""
     with DeviceReader(path) as reader:
         blob = b"".join(
@@ -108,14 +112,16 @@ def read_blob(path: str, region: Region, placement: Placement) -> bytes | None:
     return blob if digest_of(blob) == placement.digest else None
 
 
-def write_blob(gated: DeviceWriter, region: Region, placement: Placement, blob: bytes) -> None:
+def write_blob(
+    gated: DeviceWriter, region: GuestRegion, placement: BlobPlacement, blob: bytes
+) -> None:
     for first, count in placement.extents:
         assert first + count <= region.block_count, "the array's data begins there"
         piece, blob = blob[: count * BLOCK], blob[count * BLOCK :]
         gated.write(region.block_offset_bytes(first), piece.ljust(count * BLOCK, b"\0"))
 
 
-def zero_blocks(gated: DeviceWriter, region: Region, extents: Iterable[Extent]) -> None:
+def zero_blocks(gated: DeviceWriter, region: GuestRegion, extents: Iterable[Extent]) -> None:
     """Zero the blocks. Zeroes are not written again, so a retry gets further on a slow disk."""
     with DeviceReader(gated.path) as reader:
         for first, count in extents:
@@ -128,7 +134,9 @@ def zero_blocks(gated: DeviceWriter, region: Region, extents: Iterable[Extent]) 
                 gated.write(at, zeroes)
 
 
-def erase_guest_area(gated: DeviceWriter, region: Region, *, keep: Owner | None = None) -> None:
+def erase_guest_area(
+    gated: DeviceWriter, region: GuestRegion, *, keep: Owner | None = None
+) -> None:
     """Zero every block that a blob may have used, and then the directory, unless it is `keep`'s.
 
     A member that never had a guest area is only read."""

@@ -7,7 +7,7 @@ several extents, so free space is never too fragmented to use. This module does 
 
 import hashlib
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 from uuid import UUID
@@ -39,7 +39,7 @@ class Extent(NamedTuple):
     block_count: int
 
 
-class Placement(NamedTuple):
+class BlobPlacement(NamedTuple):
     """Where a guest's blob lies. An outdated guest has no digest and no blocks."""
 
     digest: str = ""
@@ -51,7 +51,7 @@ class Placement(NamedTuple):
         return {block for at, count in self.extents for block in range(at, at + count)}
 
 
-OUTDATED: Final = Placement()
+OUTDATED: Final = BlobPlacement()
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class Directory:
     """The default is the directory of an area that was never written."""
 
     generation: int = 0
-    guests: Mapping[str, Placement] = field(default_factory=dict)  # by the guest's UUID
+    guests: Mapping[str, BlobPlacement] = field(default_factory=dict)  # by the guest's UUID
     reserved_blocks: int = 0  # No blob was ever written beyond these, so an erasure ends there.
     is_lost: bool = False  # The member does not know the guests, which differs from having none.
 
@@ -77,12 +77,20 @@ class Directory:
         return replace(self, guests={**self.guests, **dict.fromkeys(guests, OUTDATED)})
 
 
+def newest_of(directories: Sequence[Directory]) -> Directory:
+    """Return the newest of several members' directories, with each blob that any of them has."""
+    newest = max(directories, key=lambda one: one.rank)
+    same = (one for one in directories if one.generation == newest.generation)
+    stored = {guest: x for one in same for guest, x in one.guests.items() if x.digest}
+    return replace(newest, guests={**newest.guests, **stored})
+
+
 class Owner(NamedTuple):
     cluster: UUID
     array: UUID
 
 
-class Region(NamedTuple):
+class GuestRegion(NamedTuple):
     """The bytes of a member that the guest area may use."""
 
     start_bytes: int
@@ -151,7 +159,7 @@ def decode_directory(raw: bytes, location: errors.DeviceLocation) -> tuple[Direc
     return directory, Owner(UUID(bytes=cluster), UUID(bytes=array))
 
 
-def _decode_entries(raw: bytes, count: int) -> Iterator[tuple[str, Placement]]:
+def _decode_entries(raw: bytes, count: int) -> Iterator[tuple[str, BlobPlacement]]:
     at = 0
     for _ in range(count):
         guest, digest, size_bytes, extent_count = _ENTRY.unpack_from(raw, at)
@@ -160,7 +168,7 @@ def _decode_entries(raw: bytes, count: int) -> Iterator[tuple[str, Placement]]:
         has_blocks = sum(one.block_count for one in extents) == _blocks_for(size_bytes)
         if count > GUESTS_MAX or size_bytes > BLOB_BYTES_MAX or not has_blocks:
             raise ValueError
-        stored = Placement(digest.hex(), size_bytes, extents)
+        stored = BlobPlacement(digest.hex(), size_bytes, extents)
         yield str(UUID(bytes=guest)), stored if any(digest) else OUTDATED
 
 
@@ -171,7 +179,7 @@ def _checksum(raw: bytes) -> bytes:
 # --- the allocation ----------------------------------------------------------------------------
 
 
-class Plan(NamedTuple):
+class WritePlan(NamedTuple):
     """Directories to write in order. None puts a blob where its predecessor has another one."""
 
     steps: tuple[Directory, ...]
@@ -180,7 +188,7 @@ class Plan(NamedTuple):
 
 def plan_changes(
     base: Directory, changes: Mapping[str, bytes | None], block_count: int, generation: int
-) -> Plan:
+) -> WritePlan:
     """Place the blobs, in steps that are numbered from `generation`. None deletes a guest.
 
     A blob goes beside the one that it replaces, so that a crash leaves one of them. Only if the two
@@ -214,12 +222,12 @@ def plan_changes(
             before = _next_directory(before, kept, generation + len(steps), block_count)
             steps.append(before)
         if not pending:
-            return Plan(tuple(steps), tuple(sorted(without_room)))
+            return WritePlan(tuple(steps), tuple(sorted(without_room)))
 
 
 def _place(
-    blob: bytes, free: list[int], guests: Mapping[str, Placement], guest: str
-) -> Placement | None:
+    blob: bytes, free: list[int], guests: Mapping[str, BlobPlacement], guest: str
+) -> BlobPlacement | None:
     """Take the lowest blocks out of `free`. Return None if the area or its directory is full."""
     needed = _blocks_for(len(blob))
     if needed > len(free) or len(blob) > BLOB_BYTES_MAX or len({*guests, guest}) > GUESTS_MAX:
@@ -232,11 +240,11 @@ def _place(
     if others + len(extents) > _EXTENTS_MAX:
         return None
     del free[start : start + needed]
-    return Placement(digest_of(blob), len(blob), extents)
+    return BlobPlacement(digest_of(blob), len(blob), extents)
 
 
 def _next_directory(
-    before: Directory, guests: Mapping[str, Placement], generation: int, block_count: int
+    before: Directory, guests: Mapping[str, BlobPlacement], generation: int, block_count: int
 ) -> Directory:
     end = max((sum(extent) for one in guests.values() for extent in one.extents), default=0)
     wanted = min(-(-end // _RESERVE_STEP_BLOCKS) * _RESERVE_STEP_BLOCKS, block_count)

@@ -29,7 +29,7 @@ from mdcluster.members.disks.guest_areas import (
     AreaLostError,
     GuestAreaError,
     GuestAreas,
-    Index,
+    GuestIndex,
     NoRoomError,
     attached_members,
 )
@@ -39,7 +39,9 @@ from mdcluster.metadata.superblock import BLOCK
 from mdcluster.runtime.calls import GUEST_AREA_CHANGES, GUEST_AREA_WRITE, ChangesPart, WriteRequest
 from mdcluster.runtime.remote import RemoteCalls
 
-__all__ = ["AreaLostError", "GuestArea", "GuestAreaError", "Index", "NoRoomError"]
+__all__ = ["AreaLostError", "GuestArea", "GuestAreaError", "GuestIndex", "Index", "NoRoomError"]
+
+Index = GuestIndex
 
 WRITE_S: Final = 60.0
 FETCH_S: Final = 10.0
@@ -58,7 +60,7 @@ class GuestArea:
         calls.serve(GUEST_AREA_WRITE, self._on_write)
         calls.serve(GUEST_AREA_CHANGES, self._on_changes)
 
-    async def index(self, array: ArrayId) -> Index:
+    async def index(self, array: ArrayId) -> GuestIndex:
         """Return the newest directory of the members in sync, or raise if none of them has one."""
         return await self._areas.index(array)
 

@@ -9,6 +9,7 @@ from mdcluster.metadata.scan import ArrayMembers, ScannedDevice, ScanResult
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, Superblock, md_uuid
 from mdcluster.tools.inspection.bitmaps import describe_possible_mismatch
 from mdcluster.tools.inspection.commits import RingCommit
+from mdcluster.tools.inspection.guests import guest_directory, guest_json, guest_section
 from mdcluster.tools.inspection.payload import committed_state, indented_lines
 from mdcluster.tools.inspection.report import (
     InspectionReport,
@@ -36,12 +37,16 @@ def superblock_report(found: ScanResult) -> InspectionReport:
         report.sections.append(Section(f"{device.path}:", _superblock_lines(one)))
         if header is not None:
             report.sections.append(_header_section(header))
+        guests = guest_directory(device, report.problems)
+        if guests is not None:
+            report.sections.append(guest_section(guests))
         report.json_items.append(
             {
                 "device": device.path,
                 "size_bytes": device.size_bytes,
                 "superblock": None if one is None else examine.as_dict(one.superblock),
                 "cluster_area": None if header is None else _header_json(header),
+                "guest_area": None if guests is None else guest_json(guests),
             }
         )
     return report

@@ -11,7 +11,7 @@
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -27,16 +27,17 @@ from mdcluster.members.disks.access import DiskAccess
 from mdcluster.members.disks.membership import Membership
 from mdcluster.members.errors import MembersError
 from mdcluster.members.foreign_writes import expected_metadata, judge_metadata
-from mdcluster.members.guest_area import Copies, lost_directory, region_of
+from mdcluster.members.guest_area import DirectoryCopies, lost_directory, region_of
 from mdcluster.members.superblocks import require_uuid
 from mdcluster.metadata.device import DeviceWriter
 from mdcluster.metadata.errors import DeviceError
 from mdcluster.metadata.guest_area import (
+    BlobPlacement,
     Directory,
     Owner,
-    Placement,
     digest_of,
     extents_of,
+    newest_of,
     plan_changes,
 )
 from mdcluster.metadata.superblock import BLOCK
@@ -70,7 +71,7 @@ class NoRoomError(GuestAreaError):
         self.guests = tuple(guests)
 
 
-class Index(NamedTuple):
+class GuestIndex(NamedTuple):
     digests: Mapping[str, str]  # by the guest's UUID; '' if its newest blob is not stored
     is_mirrored: bool  # every attached member that was readable has this same directory
     room_bytes: int
@@ -92,42 +93,30 @@ class GuestAreas:
 
     # --- on any node ---------------------------------------------------------------------------
 
-    async def index(self, array: ArrayId) -> Index:
+    async def index(self, array: ArrayId) -> GuestIndex:
         survey = self._survey(array, self._disks.gate.check)
-        await survey.read_directories(self._find, is_patient=False)
+        await survey.poll_directories()
+        if not survey.known_directories():
+            await self._disks.registry.refresh()  # A scan is costly, so it is the last resort.
+            await survey.poll_directories()
         newest = survey.newest()
-        return Index(
+        return GuestIndex(
             {guest: one.digest for guest, one in newest.guests.items()},
-            all(copies.equal(newest) for copies in survey.copies.values()),
+            survey.is_mirrored(newest),
             survey.region.block_count * BLOCK,
         )
 
     async def read(self, array: ArrayId, guest: str, digest: str) -> bytes:
         survey = self._survey(array, self._disks.gate.check)
-
-        def read_from(path: str) -> bytes | None:
-            found = guest_area.read_copies(path, survey.region, survey.owner).newest.guests
-            is_listed = guest in found and found[guest].digest == digest
-            return guest_area.read_blob(path, survey.region, found[guest]) if is_listed else None
-
-        async def ask(member: Member) -> bytes | None:
-            with suppress(MdclusterError):
-                survey.paths[member.device] = await self._find(member)
-                return await survey.read(member, read_from)
-            return None
-
-        jobs = [start_job("guest area", ask(member)) for member in survey.state.in_sync]
-        try:
-            for answer in asyncio.as_completed(jobs):
-                if (blob := await answer) is not None:
-                    return blob
-        finally:
-            for job in jobs:
-                job.cancel()
-        raise GuestAreaError(
-            f"no member of {survey.state.name} has an intact copy of guest {guest}; check the "
-            "members with mdcadm --detail, or define the guest again on the failover's owner"
-        )
+        if (blob := await survey.first_intact(guest, digest)) is None:
+            await self._disks.registry.refresh()
+            blob = await survey.first_intact(guest, digest)
+        if blob is None:
+            raise GuestAreaError(
+                f"no member of {survey.state.name} has an intact copy of guest {guest}; check the "
+                "members with mdcadm --detail, or define the guest again on the failover's owner"
+            )
+        return blob
 
     # --- on the writer -------------------------------------------------------------------------
 
@@ -139,13 +128,14 @@ class GuestAreas:
         The caller holds the array's lock. `check` runs before each write, besides the write gate's.
         """
         survey, term = self._survey(array, check), self._disks.gate.term
-        await survey.read_directories(partial(self._membership.locate, survey.state))
+        await survey.read_for_writing(self._membership)
         try:
             base = survey.newest()
         except AreaLostError:
             if not changes:
                 raise
             base = replace(lost_directory(survey.region), is_lost=False)
+        survey.give_up_unreadable(survey.members)
         seen = (copies.newest.generation for copies in survey.copies.values())
         generation = max(max(self._generation, *seen) + 1, term << 32)
         plan = plan_changes(base, changes, survey.region.block_count, generation)
@@ -159,10 +149,12 @@ class GuestAreas:
                 await survey.verify(member, base.guests if verifies_all else changes)
                 for step in plan.steps or (base,):
                     await survey.store(member, step)
+                if verifies_all:
+                    await survey.sweep(member)
             except MdclusterError as error:
                 survey.errors[member.device] = error
         survey.raise_first_error(survey.members)
-        if not changes and any(not x.equal(survey.newest()) for x in survey.copies.values()):
+        if not changes and not survey.is_mirrored(survey.newest()):
             raise GuestAreaError(
                 f"some guests cannot be copied between the members of {survey.state.name}; look "
                 "for read errors in the kernel log"
@@ -194,13 +186,14 @@ class GuestAreas:
                 return
             survey = self._survey(array, self._disks.gate.check)
             recovery, tries = self._tries(survey.state)
-            await survey.read_directories(partial(self._membership.locate, survey.state))
+            await survey.read_for_writing(self._membership)
             try:
                 source = survey.newest()
             except GuestAreaError as error:
                 log.warning("%s", error)
                 source = lost_directory(survey.region)
             targets = [one for one in survey.members if one.state is MemberState.RECOVERING]
+            survey.give_up_unreadable(targets)
             done = [await survey.replace_area(member, source) for member in targets]
             is_complete = all(done) and not source.is_lost
             self._mirror_tries[array] = recovery, MIRROR_TRIES_MAX if is_complete else tries + 1
@@ -211,9 +204,6 @@ class GuestAreas:
         except MembersError as error:
             raise GuestAreaError(str(error)) from None
 
-    async def _find(self, member: Member) -> str:
-        return await self._disks.registry.find(member.device)
-
 
 @dataclass
 class _Survey:
@@ -223,12 +213,12 @@ class _Survey:
     state: ArrayState
     check: Callable[[], object]
     paths: dict[DeviceId, str] = field(default_factory=dict)
-    copies: dict[DeviceId, Copies] = field(default_factory=dict)
+    copies: dict[DeviceId, DirectoryCopies] = field(default_factory=dict)
     errors: dict[DeviceId, MdclusterError] = field(default_factory=dict)
     blobs: dict[str, bytes] = field(default_factory=dict)  # the new ones, by their digests
     # The blobs that failed a verification. They are damaged, or else could not be read.
-    damaged: set[tuple[DeviceId, Placement]] = field(default_factory=set)
-    doubtful: set[tuple[DeviceId, Placement]] = field(default_factory=set)
+    damaged: set[tuple[DeviceId, BlobPlacement]] = field(default_factory=set)
+    doubtful: set[tuple[DeviceId, BlobPlacement]] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self.members = attached_members(self.state)
@@ -253,7 +243,7 @@ class _Survey:
 
         return checked
 
-    async def read(self, member: Member, call: Callable[[str], T]) -> T:
+    async def _read(self, member: Member, call: Callable[[str], T]) -> T:
         """Reads have their own queue, so that they never hold up a commit."""
         key, deadline_ms = (
             f"{self.paths[member.device]} (guests)",
@@ -281,21 +271,28 @@ class _Survey:
 
     # --- reading -------------------------------------------------------------------------------
 
-    async def read_directories(
-        self, locate: Callable[[Member], Awaitable[str]], *, is_patient: bool = True
-    ) -> None:
-        read = partial(guest_area.read_copies, region=self.region, owner=self.owner)
+    def _copies_at(self, path: str) -> DirectoryCopies:
+        return guest_area.read_copies(path, self.region, self.owner)
+
+    async def _read_at_known_path(self, member: Member, call: Callable[[str], T]) -> T:
+        if (path := self.disks.registry.path_of(member.device)) is None:
+            raise MembersError(f"device {member.device} was not found on this node")
+        self.paths[member.device] = path
+        return await self._read(member, call)
+
+    async def poll_directories(self) -> None:
+        """Read the directories. Once one with guests is known, wait only briefly for the others."""
 
         async def ask(member: Member) -> None:
             try:
-                self.paths[member.device] = await locate(member)
-                self.copies[member.device] = await self.read(member, read)
+                self.copies[member.device] = await self._read_at_known_path(member, self._copies_at)
+                self.errors.pop(member.device, None)
             except MdclusterError as error:
                 self.errors[member.device] = error
 
         jobs = {start_job("guest area", ask(member)) for member in self.members}
         try:
-            while jobs and (is_patient or not self._known_directories()):
+            while jobs and not any(one.generation for one in self.known_directories()):
                 jobs = (await asyncio.wait(jobs, return_when=asyncio.FIRST_COMPLETED))[1]
             if jobs:
                 await asyncio.wait(jobs, timeout=SLOW_MEMBER_WAIT_S)
@@ -303,19 +300,66 @@ class _Survey:
             for job in jobs:
                 job.cancel()
 
+    async def first_intact(self, guest: str, digest: str) -> bytes | None:
+        def read_at(path: str) -> bytes | None:
+            found = self._copies_at(path).newest.guests.get(guest)
+            is_listed = found is not None and found.digest == digest
+            return guest_area.read_blob(path, self.region, found) if found and is_listed else None
+
+        async def ask(member: Member) -> bytes | None:
+            with suppress(MdclusterError):
+                return await self._read_at_known_path(member, read_at)
+            return None
+
+        jobs = [start_job("guest area", ask(member)) for member in self.state.in_sync]
+        try:
+            for answer in asyncio.as_completed(jobs):
+                if (blob := await answer) is not None:
+                    return blob
+        finally:
+            for job in jobs:
+                job.cancel()
+        return None
+
+    async def read_for_writing(self, membership: Membership) -> None:
+        """Read the directories behind this node's earlier writes, even those that timed out."""
+
+        async def ask(member: Member) -> None:
+            try:
+                path = self.paths[member.device] = await membership.locate(self.state, member)
+                self.copies[member.device] = await self.disks.workers.run(
+                    path,
+                    self.disks.timing.write_deadline_ms,
+                    self._if_member(member, self._copies_at),
+                )
+            except MdclusterError as error:
+                self.errors[member.device] = error
+
+        await asyncio.gather(*map(ask, self.members))
+
+    def give_up_unreadable(self, members: Iterable[Member]) -> None:
+        """Have directories with bad sectors rewritten, which may also cure the sectors."""
+        for member in members:
+            if isinstance(self.errors.get(member.device), DeviceError):
+                del self.errors[member.device]
+                self.copies[member.device] = DirectoryCopies(lost_directory(self.region), None)
+
     def readable_members(self) -> list[Member]:
         return [one for one in self.members if one.device in self.copies]
 
-    def _known_directories(self) -> list[Directory]:
+    def is_mirrored(self, directory: Directory) -> bool:
+        return all(copies.equal(directory) for copies in self.copies.values())
+
+    def known_directories(self) -> list[Directory]:
         answers = (self.copies.get(member.device) for member in self.state.in_sync)
         return [one.newest for one in answers if one and not one.newest.is_lost]
 
     def newest(self) -> Directory:
-        if known := self._known_directories():
-            return max(known, key=lambda one: one.rank)
+        if known := self.known_directories():
+            return newest_of(known)
         self.raise_first_error(self.state.in_sync)
-        if self.state.released or any(x.device not in self.copies for x in self.state.in_sync):
-            raise GuestAreaError(f"{self.state.name} has no member that answers")
+        if not self.members:
+            raise GuestAreaError(f"{self.state.name} has been released")
         raise AreaLostError(
             f"the list of guests is damaged on all members of {self.state.name}; define the "
             "guests again on the failover's owner"
@@ -326,9 +370,9 @@ class _Survey:
             if error := self.errors.get(member.device):
                 raise GuestAreaError(f"cannot reach the guests on {self.state.name}: {error}")
 
-    async def _read_blob(self, member: Member, placement: Placement) -> bytes | None:
+    async def _read_blob(self, member: Member, placement: BlobPlacement) -> bytes | None:
         read = partial(guest_area.read_blob, region=self.region, placement=placement)
-        return await self.read(member, read)
+        return await self._read(member, read)
 
     async def verify(self, member: Member, guests: Iterable[str]) -> None:
         listed = self.copies[member.device].newest.guests
@@ -384,18 +428,21 @@ class _Survey:
                 log.warning("array %s: no member can supply guest %s", self.state.name, guest)
                 target = target.outdating([guest])
         await self._write_directory(member, target)
-        # Old blobs hold keys. After damage, or on a returning disk, they may be in any block.
-        is_known = (
-            copies.equal(before)
-            and not before.is_lost
-            and before.reserved_blocks <= target.reserved_blocks
-        )
-        old = before.blocks if is_known else {*range(before.reserved_blocks)}
-        for extent in extents_of(sorted(old - target.blocks)):
-            for first in range(extent.first_block, sum(extent), _ZEROED_BLOCKS_MAX):
-                part = extents_of(range(first, min(first + _ZEROED_BLOCKS_MAX, sum(extent))))
-                zero = partial(guest_area.zero_blocks, region=self.region, extents=part)
-                await self._write(member, zero)
+        # A returning disk's blobs may lie beyond the blocks that its new directory reserves.
+        beyond = range(target.reserved_blocks, before.reserved_blocks)
+        await self._zero(member, {*before.blocks, *beyond} - target.blocks)
+
+    async def sweep(self, member: Member) -> None:
+        """Zero the blobs that a crash or a damaged directory has left behind. They hold keys."""
+        directory = self.copies[member.device].newest
+        await self._zero(member, {*range(directory.reserved_blocks)} - directory.blocks)
+
+    async def _zero(self, member: Member, blocks: set[int]) -> None:
+        ordered = sorted(blocks)
+        for at in range(0, len(ordered), _ZEROED_BLOCKS_MAX):
+            extents = extents_of(ordered[at : at + _ZEROED_BLOCKS_MAX])
+            zero = partial(guest_area.zero_blocks, region=self.region, extents=extents)
+            await self._write(member, zero)
 
     async def _write_directory(self, member: Member, directory: Directory) -> None:
         before = self.copies[member.device]
@@ -405,21 +452,19 @@ class _Survey:
                 gated, self.region, self.owner, directory, before
             ),
         )
-        self.copies[member.device] = Copies(directory, directory)
+        self.copies[member.device] = DirectoryCopies(directory, directory)
 
     async def replace_area(self, member: Member, source: Directory) -> bool:
         """Give a recovering member the area of `source`. Return whether it has all of it."""
         if not self.region.block_count:
             return True
-        lost, device = lost_directory(self.region), member.device
-        if device not in self.copies:
-            if not isinstance(self.errors.get(device), DeviceError):
-                self.raise_first_error([member])
-            self.copies[device] = Copies(lost, None)  # A write may cure a bad sector.
+        self.raise_first_error([member])
         try:
             await self.verify(member, source.guests)
             await self.store(member, source)
+            if not source.is_lost:
+                await self.sweep(member)
         except MdclusterError as error:
             log.warning("array %s: cannot copy the guests: %s", self.state.name, error)
-            await self._write_directory(member, lost)
-        return self.copies[device].equal(source)
+            await self._write_directory(member, lost_directory(self.region))
+        return self.copies[member.device].equal(source)

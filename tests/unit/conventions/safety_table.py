@@ -440,6 +440,12 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "members/discovery/path_cache:load_path_cache": Harmless("The members are found by a scan."),
     "members/discovery/registry:DeviceRegistry._write_path_cache": Harmless(
         "The next start scans for the members."),
+    "members/disks/guest_areas:GuestAreas.mirror": Fault(
+        "No member in sync can supply the list of guests. The recovered one is marked as lost."),
+    "members/disks/guest_areas:_Survey.replace_area": Prevented(
+        "The member is marked as lost, until the copy or the owner's next write succeeds."),
+    "members/disks/guest_areas:_Survey.store": Fault(
+        "All copies of a bundle are damaged. It is marked as outdated, so no host starts from it."),
     "members/sector_backups:SectorBackups.saver_for_sync": (
         Harmless("The overwritten data is kept in a file."),
         Fault("The storage has damaged more than the folder holds."),
