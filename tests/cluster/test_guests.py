@@ -84,6 +84,9 @@ def test_a_guest_is_restarted_or_reported_while_the_others_stay(cluster):
     epoch, crashed, other = cluster.group().epoch, a.pid("web"), a.pid("db")
     a.crash("web")
     cluster.until(lambda: a.pid("web") not in (0, crashed), "web runs again")
+    cluster.until(lambda: "web (restarted after a crash" in cluster.report("--cluster"), "it shows")
+    assert "the guest web has crashed on a" in cluster.report("--history", "r")
+    assert "is not an array, but a guest" in refusal(cluster, "a", "--detail", "web")
 
     a.switch("web.io-error")
     cluster.until_states(web="io_error", db="running")
@@ -92,9 +95,11 @@ def test_a_guest_is_restarted_or_reported_while_the_others_stay(cluster):
     assert "GuestDown" in cluster.report("--monitor", "--scan", "--oneshot", "--json")
     a.switch("web.io-error", False)
     a.virsh("resume", "web")
+    cluster.until_states(web="running", db="running")
 
     a.switch("stopped")
-    cluster.until(lambda: "not watched" in cluster.group().problem, "libvirtd is missed")
+    cluster.until_states(web="unwatched", db="unwatched")
+    assert cluster.group().state == "running"
     a.switch("stopped", False)
     cluster.until_write_on("a", "web", "db")
     cluster.until_states(web="running", db="running")

@@ -125,7 +125,7 @@ class Changer:
             return
         if affected := await stopped_with(self._commands, leaving) & staying:
             cause = f"{min(affected)} would stop, because it requires a unit that is to be dropped"
-            raise PartError(f"{cause}; keep that unit, or run --failover-stop first")
+            raise PartError(f"{cause}; keep that unit, or {_stop_first(spec)}")
 
     def _device(self, spec: Spec, source: str) -> str:
         return self._host.device(spec.holder(source), self._run.progress.setup)
@@ -197,7 +197,12 @@ def _require_independent_mounts(spec: Spec, leaving: frozenset[str]) -> None:
     for point, bind in product(staying, spec.mounts):
         if (copy := copy_of(spec, point, bind)) in leaving:
             cause = f"unmounting {copy} would also unmount {point}"
-            raise PartError(f"{cause}; run --failover-stop first")
+            raise PartError(f"{cause}; {_stop_first(spec)}")
+
+
+def _stop_first(spec: Spec) -> str:
+    consequence = ", which shuts down the guests" if spec.runs_guests else ""
+    return f"run --failover-stop first{consequence}"
 
 
 def _table(spec: Spec) -> restarts.Table:

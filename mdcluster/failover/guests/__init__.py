@@ -6,7 +6,8 @@ area* of the failover's first array, and the guests that have one are the failov
 
 * The failover agent starts, watches and stops the guests (`part.py`), and has a record of each
   (`notes.py`). `reactions.py` decides what to do about a guest's condition, and `last_stop.py`
-  reads why a guest has stopped. `permits.py` tells libvirt's hook which guests may start.
+  reads why a guest has stopped. `stalls.py` notes pauses for the reports. `permits.py` tells
+  libvirt's hook which guests may start.
 * The agent keeps the guest area and libvirt equal (`pool.py`). `local.py` finds libvirt's guests,
   `packing.py` and `running_devices.py` make their bundles, and `bundles.py` defines the format.
   `receipts.py` recognises the files of an earlier run. The daemon reads and writes the area

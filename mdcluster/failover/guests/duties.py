@@ -187,7 +187,9 @@ class Duties:
                 result = result._replace(error=f"{result.error}; it starts afresh")
         if result.error:
             log.warning("%s", result.error)
+        unresumed = guest if result.place is Place.THERE and result.error else ""
+        ended = {"guest": "", "step": "", "unresumed": unresumed}
         if result.error and assignment.duty is Duty.SEND:
-            self._save(guest="", step="", turn=assignment.turn, error=result.error)
+            self._save(**ended, turn=assignment.turn, error=result.error)
         else:
-            self._save(guest="", step="")
+            self._save(**ended)

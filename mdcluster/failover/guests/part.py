@@ -2,7 +2,8 @@
 
 * A pause and a kill go to the processes, and only the processes show that a stop has ended.
 * A guest starts only where it is at home (`pool.py`), so never from old or blank files.
-* A guest counts as shut down on purpose only if neither this part nor the host was stopping it.
+* A guest counts as shut down on purpose only if neither this part nor the host was stopping it, and
+  no other program has killed its QEMU.
 * While libvirtd does not answer, nothing is concluded about a guest that has run.
 * One guest's trouble moves nothing. The part fails only if no guest runs, although some should.
 * While another host has the arrays too, the guests are only watched, and moved by `duties.py`.
@@ -26,6 +27,7 @@ from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.pool import Pool, newly_named
 from mdcluster.failover.guests.processes import GuestProcesses
 from mdcluster.failover.guests.reactions import Reaction, reaction_to, recent_crashes
+from mdcluster.failover.guests.stalls import Stalls
 from mdcluster.failover.guests.virsh import (
     START_S,
     GuestCondition,
@@ -57,6 +59,10 @@ KILL_WAIT_MS: Final = 3000
 _WITH_QEMU: Final = (GuestState.RUNNING, GuestState.IO_ERROR)
 
 
+def _log_hint(guest: str) -> str:
+    return f"see /var/log/libvirt/qemu/{guest}.log"
+
+
 class Guests(ServicePart):
     def __init__(self, host: Host, commands: Commands, keeper: GuestKeeper, pool: Pool) -> None:
         """`keeper` saves the guests' state."""
@@ -66,6 +72,7 @@ class Guests(ServicePart):
         self._processes = GuestProcesses(host, self._files)
         self._permits = Permits(host.mailbox.directory)
         self._duties = Duties(host, commands, keeper, (self._virsh, self._processes))
+        self._stalls = Stalls(keeper, host.now_ms)
         self._is_alone = True
         self._has_stored = self._is_killed = False
 
@@ -118,10 +125,12 @@ class Guests(ServicePart):
             await self._duties.carry_out(assignment)
             # A guest that joins during the query may be missing from its answer.
             guests = [x for x in self._keeper.progress.pool or self._guests if x in self._known]
-            conditions = await self._virsh.conditions()
+            states = await self._virsh.states()
         except VirshError as error:
-            return self._without_libvirt(error)
+            return self._without_libvirt(error, assignment)
         self.outage = ""
+        self._stalls.on_states(states)
+        conditions = {guest: condition_of(*state) for guest, state in states.items()}
         for guest in guests:
             is_home = guest in self._known and self._known[guest].is_home
             if not await self._tend(guest, conditions, may_start=may_start or is_home):
@@ -144,6 +153,7 @@ class Guests(ServicePart):
         """
         states = await self._virsh.states()
         self.step = self.outage = ""
+        self._stalls.on_states(states)
         active = {x for x, state in states.items() if state.is_active}
         here = (self._known.keys() | active) - self._duties.arrivals(states)
         conditions = {guest: condition_of(*state) for guest, state in states.items()}
@@ -165,11 +175,18 @@ class Guests(ServicePart):
         self.step = "reading the guests' definitions"
         return False
 
-    def _without_libvirt(self, error: VirshError) -> bool:
+    def _without_libvirt(self, error: VirshError, assignment: Assignment) -> bool:
+        """Return whether the part is up although libvirt does not answer. It is while guests that
+        it has started still run, unless a migration waits for it."""
         has_run = any(one.state in _WITH_QEMU or one.tried_ms for one in self._known.values())
         is_settled = self._has_stored or self._keeper.progress.state is ServiceState.UP
         if not (has_run or is_settled or self._processes.pids(self._guests)):
             raise PartError(f"no guest can start, because {error}")
+        self._stalls.on_silence(str(error), self._processes.is_running)
+        running = (x.name for x in self._known.values() if x.state is GuestState.RUNNING)
+        if is_settled and any(map(self._processes.is_running, running)):
+            self.step = self.outage = ""
+            return assignment.turn == self._keeper.progress.duty.turn
         self.step, self.outage = "waiting for libvirt", f"the guests are not watched: {error}"
         return False
 
@@ -179,15 +196,30 @@ class Guests(ServicePart):
         """Return the guest's condition, or None if libvirt does not know the guest.
 
         A restarted libvirtd cannot tell a shutdown from a crash, and any libvirtd forgets a
-        transient guest that ends. So if a running guest seems to have died, its log decides.
+        transient guest that ends. It also takes some kills for a shutdown. So if a running guest
+        has ended, its log decides.
         """
         condition = None if known.is_shadowed else conditions.get(known.name)
-        if condition in (GuestCondition.DIED, None) and known.state in _WITH_QEMU:
-            log_file = self._files.log_file(known.name)
-            with suppress(GuestError):
-                if await self._pool.in_thread(partial(last_stop.was_intended, log_file)):
-                    return GuestCondition.SHUT_DOWN
+        has_ended = condition in (GuestCondition.SHUT_DOWN, GuestCondition.DIED, None)
+        if has_ended and known.state in _WITH_QEMU:
+            stop = await self._last_stop(known.name)
+            if stop.is_intended:
+                return GuestCondition.SHUT_DOWN
+            if stop.kill:
+                return GuestCondition.DIED
         return condition
+
+    async def _last_stop(self, guest: str) -> last_stop.LastStop:
+        with suppress(GuestError):
+            return await self._pool.in_thread(partial(last_stop.read, self._files, guest))
+        return last_stop.LastStop()
+
+    async def _crash_cause(self, guest: str, condition: GuestCondition | None) -> str:
+        if condition is GuestCondition.PANICKED:
+            return "its kernel has panicked"
+        if kill := (await self._last_stop(guest)).kill:
+            return f"its QEMU was killed by {kill}"
+        return f"its QEMU has ended unexpectedly; {_log_hint(guest)}"
 
     async def _tend(
         self, guest: str, conditions: Mapping[str, GuestCondition], *, may_start: bool
@@ -213,25 +245,25 @@ class Guests(ServicePart):
         if reaction is Reaction.NOTE_RUNNING or (has_ended and known.is_home):
             self._note(guest, is_home=True)
             self._permit(guest)
-        hint = f"see /var/log/libvirt/qemu/{guest}.log"
         match reaction:
             case Reaction.NOTE_RUNNING:
-                crashes = known.crashes if known.state in _WITH_QEMU else 0
+                crashes = 0 if known.state is GuestState.CRASHED else recent_crashes(known, now_ms)
                 self._note(
                     guest, state=GuestState.RUNNING, detail="", crashes=crashes, is_starting=False
                 )
             case Reaction.NOTE_IO_ERROR:
-                self._note(guest, state=GuestState.IO_ERROR, detail=hint)
+                self._note(guest, state=GuestState.IO_ERROR, detail=_log_hint(guest))
             case Reaction.NOTE_OFF:
-                self._note(guest, state=GuestState.OFF, detail="")
+                self._note(guest, state=GuestState.OFF, detail="", crashes=0)
             case Reaction.GIVE_UP:
-                self._note(guest, state=GuestState.CRASHED, detail=f"it keeps crashing; {hint}")
+                cause = await self._crash_cause(guest, condition)
+                detail = f"it keeps crashing; {cause}"
+                self._note(guest, state=GuestState.CRASHED, detail=detail, crash_cause=cause)
             case Reaction.RESTART:
-                log.warning("guest %s: it has crashed, and is restarted; %s", guest, hint)
-                crashes = recent_crashes(known, now_ms) + 1
-                self._note(
-                    guest, state=GuestState.UNSTARTED, detail="", crashes=crashes, tried_ms=0
-                )
+                cause = await self._crash_cause(guest, condition)
+                log.warning("guest %s: it has crashed, and is restarted: %s", guest, cause)
+                crash = {"crashes": recent_crashes(known, now_ms) + 1, "crash_cause": cause}
+                self._note(guest, state=GuestState.UNSTARTED, detail="", tried_ms=0, **crash)
         if may_start:
             await self._act(known, reaction, conditions.get(guest))
         return True

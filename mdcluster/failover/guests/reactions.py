@@ -1,9 +1,10 @@
 """Decides how the owner reacts to the condition that libvirt reports for a guest."""
 
+import re
 from enum import Enum, auto
 from typing import Final
 
-from mdcluster.core.model.failover import GuestState, GuestStatus
+from mdcluster.core.model.failover import GuestState, GuestStatus, GuestSubstate
 from mdcluster.core.rules.failover.lifecycle import clipped
 from mdcluster.failover.guests.virsh import GuestCondition
 from mdcluster.failover.model.records import GuestProgress, Progress
@@ -11,6 +12,8 @@ from mdcluster.failover.model.records import GuestProgress, Progress
 RESTARTS_MAX: Final = 3
 STABLE_MS: Final = 600_000
 """A guest that has run for this long has its crashes forgotten."""
+_TIME_STAMP: Final = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z ")
+"""QEMU's errors have one, with which each retry of a start would change the cluster's state."""
 
 
 class Reaction(Enum):
@@ -54,8 +57,22 @@ def statuses_of(run: Progress) -> tuple[GuestStatus, ...]:
     Guests that wait for their start and have had no error are left out, since each report costs a
     change of the cluster's state.
     """
-    return tuple(
-        GuestStatus(one.name, one.state, clipped(one.detail))
+    found = {
+        one.name: _status_of(one)
         for one in run.guests
-        if one.detail or one.state is not GuestState.UNSTARTED
-    )
+        if one.detail or one.crashes or one.state is not GuestState.UNSTARTED
+    }
+    if name := run.duty.unresumed:
+        found.setdefault(name, GuestStatus(name, GuestState.UNSTARTED, "", GuestSubstate.UNRESUMED))
+    return tuple(found.values())
+
+
+def _status_of(guest: GuestProgress) -> GuestStatus:
+    substate, cause = None, guest.detail
+    if guest.state is GuestState.RUNNING and guest.substate:
+        substate, cause = guest.substate, guest.substate_cause
+    elif guest.crashes and (guest.state is GuestState.CRASHED or not guest.detail):
+        substate = GuestSubstate.RESTARTING if guest.state is GuestState.UNSTARTED else None
+        cause = guest.crash_cause
+    detail = clipped(_TIME_STAMP.sub("", cause))
+    return GuestStatus(guest.name, guest.state, detail, substate, guest.crashes)

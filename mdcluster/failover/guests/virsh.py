@@ -39,7 +39,7 @@ class GuestCondition(Enum):
 
 
 # These are the numbers of virDomainState and its reasons, which libvirt never changes.
-_RUNNING, _PAUSED, _SHUT_OFF, _CRASHED = 1, 3, 5, 6
+_RUNNING, _PAUSED, _SHUT_OFF, _CRASHED, _ASLEEP = 1, 3, 5, 6, 7
 _STARTING_UP, _MIGRATING, _MIGRATED = 11, 2, 4
 _PAUSED_CONDITIONS: Final = {5: GuestCondition.IO_ERROR, 10: GuestCondition.PANICKED}
 _INTENDED_STOPS: Final = {1: "shutdown", 2: "destroyed", 4: "migrated", 5: "saved", 7: "snapshot"}
@@ -73,6 +73,14 @@ class State(NamedTuple):
     @property
     def is_running(self) -> bool:
         return self.state == _RUNNING
+
+    @property
+    def is_paused(self) -> bool:
+        return self.state == _PAUSED
+
+    @property
+    def is_asleep(self) -> bool:
+        return self.state == _ASLEEP
 
     @property
     def is_starting(self) -> bool:

@@ -12,7 +12,14 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from mdcluster.control.json_records import from_json, to_json
-from mdcluster.core.model.failover import Action, Duty, GuestState, Layer, ServiceState
+from mdcluster.core.model.failover import (
+    Action,
+    Duty,
+    GuestState,
+    GuestSubstate,
+    Layer,
+    ServiceState,
+)
 from mdcluster.failover.model import layout
 from mdcluster.failover.model.restarts import is_within
 from mdcluster.host.files import Sync, replace_file
@@ -232,6 +239,9 @@ class GuestProgress(NamedTuple):
     state: GuestState = GuestState.UNSTARTED
     detail: str = ""  # An unstarted guest without it is only waiting for its turn.
     crashes: int = 0
+    crash_cause: str = ""  # of the latest one
+    substate: GuestSubstate | None = None  # as `stalls.py` has noted it for a running guest
+    substate_cause: str = ""
     tried_ms: int = 0  # when libvirt was last asked to start it
     is_starting: bool = False  # libvirt may still be working on that request
     is_stopping: bool = False  # The agent has begun to stop it, so its end is no choice of a user.
@@ -249,6 +259,7 @@ class DutyProgress(NamedTuple):
     guest: str = ""  # It is set before the migration of this guest to `peer` begins.
     peer: str = ""
     is_admitting: bool = False  # There may be copies here that were never resumed.
+    unresumed: str = ""  # the guest of the latest migration, if it has left but was not resumed
 
 
 class Progress(NamedTuple):

@@ -8,6 +8,7 @@ import pytest
 from mdcluster.core.model.failover import Duty
 from mdcluster.failover.guests import departure, sending
 from mdcluster.failover.guests.bundles import expanded
+from mdcluster.failover.guests.reactions import statuses_of
 from mdcluster.failover.model.records import DutyProgress
 from tests.support.failover_rig import until
 from tests.support.mock_libvirt import guest_xml
@@ -113,6 +114,7 @@ async def test_the_sender_does_not_wait_for_a_copy_that_has_ended(hosts, monkeyp
     monkeypatch.setattr(sending.log, "warning", Mock(side_effect=[None]))  # A retry logs too.
     assert await a.part().is_up()
     assert "web could not be resumed on b" in a.progress.duty.error
+    assert {x.name: x.substate for x in statuses_of(a.progress)}["web"] == "unresumed"
 
 
 @pytest.mark.usefixtures("receiver")

@@ -2,15 +2,16 @@
 
 import asyncio
 import os
+import signal
 from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
 
-from mdcluster.core.model.failover import Duty
-from mdcluster.failover.guests import last_stop, processes, reactions, virsh
+from mdcluster.core.model.failover import Duty, GuestState, GuestStatus
+from mdcluster.failover.guests import last_stop, processes, reactions, stalls, virsh
 from mdcluster.failover.guests import part as guests_part
-from mdcluster.failover.model.records import DutyProgress, Spec, VolumeSpec
+from mdcluster.failover.model.records import DutyProgress, GuestProgress, Spec, VolumeSpec
 from mdcluster.failover.parts.part import PartError
 from mdcluster.failover.parts.users import OtherUsers
 from mdcluster.host.processes import stat_fields
@@ -53,6 +54,64 @@ async def test_a_guest_that_keeps_crashing_is_given_up_and_only_the_last_fails_t
     host.virsh("start", "web")
     assert await part.is_up()
     assert host.states == ["running", "off"]
+
+
+def reported(host, guest):
+    return next(one for one in reactions.statuses_of(host.progress) if one.name == guest)
+
+
+@pytest.mark.parametrize(
+    ("number", "cause"),
+    [(signal.SIGKILL, "ended unexpectedly"), (signal.SIGTERM, "killed by signal 15 from earlyoom")],
+)
+async def test_a_killed_guest_is_restarted_and_reported_for_a_while(host, part, number, cause):
+    os.kill(host.pid("web"), number)
+    await until(lambda: not host.pid("web"))
+    assert await part.is_up() and await part.is_up() and host.pid("web")
+    status = reported(host, "web")
+    assert (status.state, status.crashes) == ("running", 1) and cause in status.detail
+    host.now_ms += reactions.STABLE_MS
+    assert await part.is_up()
+    assert reported(host, "web") == GuestStatus("web", GuestState.RUNNING)
+
+
+async def test_a_kill_just_before_a_stop_or_in_the_hosts_shutdown_leaves_no_guest_off(host, part):
+    os.kill(host.pid("web"), signal.SIGTERM)
+    await until(lambda: not host.pid("web"))
+    host.commands.system_state = "stopping"
+    assert not await part.is_up() and not host.pid("web")
+    host.commands.system_state = "running"
+    await part.stop()
+    assert host.states == ["running", "running"]
+
+
+async def test_a_guest_that_crashes_in_a_migration_is_reported_as_waiting(host, part):
+    host.assign(1, Duty.SHARE)
+    await end(host, "web", "crash")
+    assert await part.is_up() and not host.pid("web")
+    status = reported(host, "web")
+    assert status.substate == "restarting" and not (status.is_live or status.has_failed_to_start)
+
+
+async def test_a_pause_is_reported_once_it_has_lasted(host, part):
+    host.virsh("suspend", "web")
+    assert await part.is_up() and not reported(host, "web").substate
+    host.now_ms += stalls.BRIEF_MS
+    assert await part.is_up() and await host.part().is_up()
+    status = reported(host, "web")
+    assert (status.substate, status.detail) == ("paused", "a command has paused it")
+    host.virsh("resume", "web")
+    assert await part.is_up() and not reported(host, "web").substate
+
+
+def test_the_retries_of_a_failed_start_give_one_report(host):
+    host.own()
+    error = "monitor: 2026-03-01T10:05:00.123456Z qemu-system-x86_64: no such CPU"
+    host.record(guests=(GuestProgress("web", detail=error),))
+    status = reported(host, "web")
+    assert (
+        status.has_failed_to_start and status.detail == "monitor: qemu-system-x86_64: no such CPU"
+    )
 
 
 async def test_rare_crashes_do_not_add_up(host, part):
@@ -106,8 +165,8 @@ async def test_the_late_end_of_an_earlier_stop_is_no_shutdown(host, part, monkey
     await part.stop()
     part = host.own(epoch=2)
     with monkeypatch.context() as patch:
-        active = dict.fromkeys(GUESTS, virsh.GuestCondition.ACTIVE)
-        patch.setattr(virsh.Virsh, "conditions", AsyncMock(return_value=active))
+        active = dict.fromkeys(GUESTS, virsh.State(mock_virsh.RUNNING, 1))
+        patch.setattr(virsh.Virsh, "states", AsyncMock(return_value=active))
         await part.is_up()
     assert await part.is_up()
     assert host.running() == ["db", "web"]
@@ -172,14 +231,19 @@ async def test_without_libvirtd_nothing_is_concluded(host, part, fault, monkeypa
     host.switch(fault)
     with monkeypatch.context() as patch:
         if fault == "hung":
-            patch.setattr(virsh.Virsh.conditions, "__defaults__", (0.01,))
-        host.crash("web")
+            patch.setattr(virsh.Virsh.states, "__defaults__", (0.01,))
+        await end(host, "web", "crash")
+        assert await part.is_up()
+        host.now_ms += stalls.BRIEF_MS
+        assert await part.is_up() and not part.outage
+        assert [reported(host, guest).substate for guest in GUESTS] == ["ended", "unwatched"]
+        await end(host, "db", "crash")
         assert not await part.is_up()
     assert "not watched" in part.outage and host.states == ["running", "running"]
     host.switch(fault, False)
-    await until(lambda: not host.pid("web"))
     assert await part.is_up()
     assert (part.outage, host.running()) == ("", ["db", "web"])
+    assert [reported(host, guest).substate for guest in GUESTS] == [None, None]
 
 
 async def test_a_new_owner_without_libvirtd_fails(host):
@@ -226,7 +290,7 @@ async def test_a_stop_asks_all_guests_at_once(host, part, monkeypatch):
 
     monkeypatch.setattr(virsh.Virsh, "shut_down", slowly)
     await part.stop()
-    assert all(last_stop.was_intended(host.files.log_file(guest)) for guest in GUESTS)
+    assert all(last_stop.read(host.files, guest).is_intended for guest in GUESTS)
 
 
 async def test_the_hook_admits_a_guest_only_while_the_part_runs_it(host, part):
