@@ -317,7 +317,7 @@ screenshot: $(READY) ## redraw the README's picture from `mdcadm --watch` in a s
 
 .PHONY: deb deb-tools deb-libraries test-debian
 DIST_PACKAGES := /usr/lib/python3/dist-packages
-DEBIAN_MODULES := blinker msgpack prometheus_client requests rich tenacity tomlkit zmq
+DEBIAN_MODULES := blinker cryptography msgpack prometheus_client requests rich tenacity tomlkit zmq
 
 deb: deb-tools ## the Debian package, in dist/
 	debian/build-package dist

@@ -35,6 +35,7 @@ class Bundle:
     variables: bytes = b""  # empty if the guest has none
     tpm: Mapping[str, bytes] = field(default_factory=dict)
     is_stub: bool = False  # The guest area had no room, so this has only the guest's name and UUID.
+    sealed: bytes = b""  # the whole bundle, encrypted; the other fields then lack its secrets
 
     @cached_property
     def domain(self) -> Domain:
@@ -67,6 +68,7 @@ def encode(bundle: Bundle) -> bytes:
         "variables": bundle.variables,
         "tpm": dict(bundle.tpm),
         "is_stub": bundle.is_stub,
+        **({"sealed": bundle.sealed} if bundle.sealed else {}),
     }
     data: bytes = msgpack.packb(record)
     if len(data) > BLOB_BYTES_MAX:
@@ -85,8 +87,9 @@ def decode(data: bytes, uuid: str) -> Bundle:
             "variables": bytes(variables),
             "tpm": dict(tpm),
             "is_stub": bool(is_stub),
-        } if version == FORMAT:
-            bundle = Bundle(author, _text(xml), _text(running_xml), variables, tpm, is_stub)
+            **rest,
+        } if version == FORMAT and isinstance(sealed := rest.get("sealed", b""), bytes):
+            bundle = Bundle(author, _text(xml), _text(running_xml), variables, tpm, is_stub, sealed)
         case _:
             raise GuestError("its bundle is damaged, or from a later version")
     files = (isinstance(x, bytes) and TPM_FILE.fullmatch(str(name)) for name, x in tpm.items())

@@ -62,6 +62,13 @@ class Devices:
             return Layer(LayerKind.LVM, group[0].replace("--", "-"))
         return None
 
+    def is_encrypted(self, device: str) -> bool:
+        """Return whether all of the device's data passes through LUKS."""
+        layer, slaves = self.layer(device), [*self._block.glob(f"{device}/slaves/*")]
+        if layer and layer.kind is LayerKind.LUKS:
+            return True
+        return bool(layer and slaves) and all(self.is_encrypted(one.name) for one in slaves)
+
     def open_layers(self) -> set[Layer]:
         return {layer for device in self.above() if (layer := self.layer(device))}
 

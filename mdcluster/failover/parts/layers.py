@@ -73,6 +73,17 @@ class VolumeGroup:
                 return GroupReport(*fields)
         raise PartError(f"vgs does not list the volume group {self._name}; see vgs --foreign")
 
+    async def tags_and_physical_volumes(self) -> tuple[set[str], set[str]]:
+        columns = "--options=vg_name,vg_tags,pv_name"
+        output = await self._lvm("vgs", "--readonly", "--noheadings", "--separator=|", columns)
+        rows = [x for line in output.splitlines() if len(x := line.strip().split("|")) == 3]
+        if not rows or any(name != self._name for name, _, _ in rows):
+            raise PartError(f"vgs does not list the volume group {self._name}; see vgs --foreign")
+        return {*rows[0][1].split(",")} - {""}, {volume for _, _, volume in rows}
+
+    async def add_tag(self, tag: str) -> None:
+        await self._lvm("vgchange", f"--addtag={tag}")
+
     async def snapshots(self) -> list[str]:
         """Return the names in /dev/mapper of the volume group's snapshots.
 
