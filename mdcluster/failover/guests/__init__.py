@@ -16,7 +16,9 @@ area* of the failover's first array, and the guests that have one are the failov
   against one, `sending.py` moves one guest, and `departure.py` notices when that guest has left.
 * `unmanaged.py` migrates a guest that has no failover, for `mdcadm --migrate-guest`.
 * The daemon checks that the guests could start on this host (`handlers/failover/guest_checks.py`,
-  with `imports.py`, `checks.py`, `memory.py` and `safeguards.py`).
+  with `imports.py`, `checks.py`, `memory.py` and `safeguards.py`), and so does each start.
+  `locations.py` finds a disk's arrays, `needs.py` lists what else the XML needs from its host,
+  `resources.py` verifies that, and `validation.py` asks libvirt.
 * `virsh.py`, `libvirt_files.py`, `domain.py` and `processes.py` give access to libvirt and QEMU.
 
 `core/rules/failover/migration.py` steers a migration, and `core/rules/failover/guests.py` keeps the

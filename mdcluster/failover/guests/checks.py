@@ -3,15 +3,14 @@
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
-from pathlib import Path
 from shlex import quote
 from typing import Final
 from xml.etree import ElementTree
 
 from mdcluster.failover.guests.domain import (
+    DiskImage,
     Domain,
     GuestDisk,
-    Source,
     SourceKind,
 )
 from mdcluster.failover.guests.libvirt_files import VARIABLES_DIRECTORY, LibvirtFiles
@@ -23,7 +22,6 @@ from mdcluster.failover.guests.validation import Validator
 from mdcluster.failover.guests.virsh import Virsh, VirshError
 from mdcluster.failover.model.records import Blocker, Hazard, Problem, Spec
 
-_THIS_HOST: Final = LibvirtFiles(Path("/"))
 _DIRECT_CACHE_MODES: Final = ("none", "directsync")
 _SET_CACHE: Final = "set cache='none' for that disk"
 
@@ -64,7 +62,7 @@ def start_refusal(
 
 
 def storage_problems(
-    domain: Domain, spec: Spec, files: LibvirtFiles = _THIS_HOST, array_names: Collection[str] = ()
+    domain: Domain, spec: Spec, files: LibvirtFiles, array_names: Collection[str] = ()
 ) -> Iterator[Problem]:
     """Yield the problems that a guest's writable data would cause in a takeover, such as an unsafe
     cache mode or a place outside the arrays of `spec`. This blocks."""
@@ -84,15 +82,32 @@ def file_problems(
     yield from _host_problems(files, domain, spec, Locator(files.root, spec, array_names))
 
 
-def logical_volumes(files: LibvirtFiles, domain: Domain, spec: Spec) -> list[tuple[str, str]]:
-    """Return the failover's logical volumes that the guest needs, each with its volume group first.
-    This blocks."""
-    locator = Locator(files.root, spec)
-    paths = (path_of(files, one) for disk in domain.disks for one in disk.images)
-    return [*dict.fromkeys(filter(None, map(locator.logical_volume, filter(None, paths))))]
+def straddling_problems(
+    files: LibvirtFiles, domain: Domain, spec: Spec, other: Spec, array_names: Collection[str]
+) -> Iterator[Blocker]:
+    """Yield a problem for each writable disk of the guest that the failover `other` has in place of
+    the guest's own. This blocks."""
+    own, foreign = (Locator(files.root, one, array_names) for one in (spec, other))
+    for subject, disk in _writable_disks(domain):
+        path = path_of(files, disk.images[0])
+        is_outside = path and own.locate(path) is Location.OUTSIDE
+        if path and is_outside and foreign.locate(path) is not Location.OUTSIDE:
+            cause = f"is on the failover of {other.name}, which can move to another host"
+            yield Blocker(f"{subject}, {path}, {cause}; move it to the arrays of {spec.name}")
 
 
-def path_of(files: LibvirtFiles, source: Source) -> str | None:
+def logical_volumes(files: LibvirtFiles, domain: Domain, spec: Spec) -> dict[tuple[str, str], bool]:
+    """Return the failover's logical volumes that the guest uses, as (volume group, name), and
+    whether it needs each in order to start. This blocks."""
+    locator, found = Locator(files.root, spec), dict[tuple[str, str], bool]()
+    for disk in domain.disks:
+        paths = filter(None, (path_of(files, one) for one in disk.images))
+        for volume in filter(None, map(locator.logical_volume, paths)):
+            found[volume] = found.get(volume, False) or not disk.is_optional
+    return found
+
+
+def path_of(files: LibvirtFiles, source: DiskImage) -> str | None:
     """Return the path of an image on this host, or None if it has none."""
     if source.kind is not SourceKind.POOL:
         return source.name if source.kind is SourceKind.PATH else None
@@ -144,7 +159,7 @@ def _unsafe_disks(files: LibvirtFiles, domain: Domain, locator: Locator) -> Iter
     """Yield what endangers a takeover with the disks on the arrays. To refuse a start for one of
     these would protect nothing."""
 
-    def path_on_arrays(source: Source) -> str | None:
+    def path_on_arrays(source: DiskImage) -> str | None:
         path = path_of(files, source)
         return path if path and locator.locate(path) is Location.ON_ARRAYS else None
 
@@ -194,7 +209,7 @@ def _host_problems(
     yield from _hazards(files, domain)
 
 
-def _read_images(domain: Domain) -> Iterator[tuple[GuestDisk, Source]]:
+def _read_images(domain: Domain) -> Iterator[tuple[GuestDisk, DiskImage]]:
     """Yield the images that the guest only reads, and without which it does not start."""
     for disk in domain.disks:
         if not (disk.is_readonly and disk.is_optional):

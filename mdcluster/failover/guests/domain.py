@@ -26,7 +26,7 @@ class SourceKind(Enum):
     DEVICE = auto()  # QEMU drives a controller of the host
 
 
-class Source(NamedTuple):
+class DiskImage(NamedTuple):
     kind: SourceKind
     name: str  # for a pool's volume, POOL/VOLUME
 
@@ -40,12 +40,12 @@ class GuestDisk:
     is_readonly: bool
     is_optional: bool  # the guest also starts without it
     # The images below it. A definition often omits them, but a running guest's XML has them all.
-    backing: tuple[Source, ...] = field(default=(), compare=False)
+    backing: tuple[DiskImage, ...] = field(default=(), compare=False)
 
     @property
-    def images(self) -> tuple[Source, ...]:
+    def images(self) -> tuple[DiskImage, ...]:
         """The disk's own image, and then those below it."""
-        return Source(self.kind, self.source), *self.backing
+        return DiskImage(self.kind, self.source), *self.backing
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,15 +189,17 @@ def _disks(disk: Element) -> Iterator[GuestDisk]:
         )
 
 
-def _source(image: Element) -> Source | None:
+def _source(image: Element) -> DiskImage | None:
     if (source := image.find("source")) is None:
         return None
     match image.get("type"):
         case "network":
-            return Source(SourceKind.NETWORK, f"{source.get('protocol')}:{source.get('name', '')}")
+            return DiskImage(
+                SourceKind.NETWORK, f"{source.get('protocol')}:{source.get('name', '')}"
+            )
         case "volume" if source.get("pool"):
-            return Source(SourceKind.POOL, f"{source.get('pool')}/{source.get('volume')}")
+            return DiskImage(SourceKind.POOL, f"{source.get('pool')}/{source.get('volume')}")
         case "nvme":
-            return Source(SourceKind.DEVICE, "an NVMe namespace")
+            return DiskImage(SourceKind.DEVICE, "an NVMe namespace")
     name = next(filter(None, map(source.get, ("dev", "file", "dir", "path"))), None)
-    return Source(SourceKind.PATH, name) if name else None
+    return DiskImage(SourceKind.PATH, name) if name else None

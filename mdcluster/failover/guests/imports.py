@@ -22,6 +22,7 @@ def new_guests(
     stored: Mapping[str, tuple[str, str]],
     *,
     takes_all: bool,
+    array_names: Collection[str] = (),
 ) -> list[str]:
     """Return the definitions, without passwords, of the `named` guests. With `takes_all`, add those
     of the other guests that run on the arrays. Leave out one whose stored bundle is newer.
@@ -36,7 +37,9 @@ def new_guests(
         raise GuestError(f"cannot take the guest {name}: {cause}")
     digests, names = dict(stored.values()), {*stored}
     for uuid, guest in scan.guests.items():
-        if guest.name in named or (takes_all and uses_arrays(files, guest.domain, spec)):
+        if guest.name in named or (
+            takes_all and uses_arrays(files, guest.domain, spec, array_names)
+        ):
             newer = receipts.newer(guest, packer, digests.get(uuid, ""))
             if newer is Newer.UNKNOWN:
                 raise GuestError(_conflict(guest.name))

@@ -40,6 +40,7 @@ from mdcluster.failover.host import systemd
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.records import Assignment, GuestProgress
+from mdcluster.failover.parts.layers import activate_volumes
 from mdcluster.failover.parts.part import PartError, ServicePart
 
 log = logging.getLogger("mdcluster.daemon")
@@ -286,9 +287,10 @@ class Guests(ServicePart):
                 raise GuestError(refusal)
             if seen is GuestCondition.PANICKED:
                 await self._virsh.destroy(guest)
-            wanted = {guest: bundle.domain.memory_kib}
+            wanted = [bundle.domain]
             if lack := await self._pool.in_thread(partial(memory.shortfall, self._files, wanted)):
                 raise GuestError(lack)
+            await self._activate_volumes(bundle.domain)
             if self._host.lease_left_ms() <= 0:
                 return
             self._permit(guest)
@@ -317,22 +319,40 @@ class Guests(ServicePart):
         disk which the guest has since left, and none on that host.
         """
         bundle = await self._pool.restore(guest, self._virsh)
-        if self._is_author(bundle):
+        if self._permits.has(guest, GuestMark.MAY_START) or not self._is_alone:
+            return bundle
+        defined = parse_domain(bundle.xml) if bundle.xml else None
+        if self._is_author(bundle) or (
+            defined
+            and writable_disks(defined) <= writable_disks(bundle.domain)
+            and not await self._refusal(bundle, defined)
+        ):
+            with suppress(GuestError):  # A start then names the disk that is missing.
+                await self._activate_volumes(defined or bundle.domain)
             self._permit(guest)
-        elif bundle.xml and not self._permits.has(guest, GuestMark.MAY_START):
-            defined = parse_domain(bundle.xml)
-            is_current = writable_disks(defined) <= writable_disks(bundle.domain)
-            if is_current and not await self._refusal(bundle, defined):
-                self._permit(guest)
         return bundle
+
+    async def _activate_volumes(self, domain: Domain) -> None:
+        """Activate the guest's logical volumes that the start of their group has skipped."""
+        spec, setup = self._keeper.progress.job.spec, self._keeper.progress.setup
+        if not spec.layers:
+            return
+        find = partial(checks.logical_volumes, self._files, domain, spec)
+        for volume, is_required in (await self._pool.in_thread(find)).items():
+            try:
+                await activate_volumes(self._host, self._commands, setup, spec, [volume])
+            except (PartError, OSError) as error:
+                if is_required:
+                    raise GuestError(str(error)) from None
 
     def _is_author(self, bundle: Bundle) -> bool:
         return bundle.author == self._keeper.progress.setup.node
 
     async def _refusal(self, bundle: Bundle, domain: Domain) -> str | None:
         spec, is_author = self._keeper.progress.job.spec, self._is_author(bundle)
+        names = self._host.mailbox.plan().array_names
         return await self._pool.in_thread(
-            partial(checks.start_refusal, self._files, domain, spec, is_author=is_author)
+            partial(checks.start_refusal, self._files, domain, spec, names, is_author=is_author)
         )
 
     def _permit(self, guest: str) -> None:

@@ -271,7 +271,7 @@ class Pool:
             return True
         known, verdict = self._on_arrays.get(guest.domain.uuid, (None, False))
         if known is not guest:
-            verdict = checks.uses_arrays(self.files, guest.domain, self._keeper.progress.job.spec)
+            verdict = self._uses_arrays(guest.domain)
             self._on_arrays[guest.domain.uuid] = guest, verdict
         return verdict
 
@@ -342,8 +342,11 @@ class Pool:
         await self.in_thread(partial(self._receipts.put, bundle, digest))
 
     async def _stays(self, domain: Domain) -> bool:
-        spec = self._keeper.progress.job.spec
-        return await self.in_thread(partial(checks.uses_arrays, self.files, domain, spec))
+        return await self.in_thread(partial(self._uses_arrays, domain))
+
+    def _uses_arrays(self, domain: Domain) -> bool:
+        spec, names = self._keeper.progress.job.spec, self._host.mailbox.plan().array_names
+        return checks.uses_arrays(self.files, domain, spec, names)
 
     def _names(self) -> tuple[str, ...]:
         names = {*self._stored_names(), *notes_of(self._keeper)}

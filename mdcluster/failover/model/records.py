@@ -209,6 +209,7 @@ class Plan(NamedTuple):
     reboot_reason: str = ""
     pools: tuple[PoolOrder, ...] = ()
     guests: tuple[str, ...] = ()  # those of the failovers that may come to this host
+    array_names: tuple[str, ...] = ()  # all of the cluster's, while a failover here has guests
 
 
 class Change(NamedTuple):

@@ -29,7 +29,8 @@ from mdcluster.failover.guests.local import LocalGuests
 from mdcluster.failover.guests.obstacles import PROGRAM_OBSTACLE
 from mdcluster.failover.guests.processes import find_qemu
 from mdcluster.failover.guests.receipts import Receipts
-from mdcluster.failover.guests.safeguards import missing_safeguards
+from mdcluster.failover.guests.safeguards import missing_safeguards, shutdown_problem
+from mdcluster.failover.guests.validation import Validator
 from mdcluster.failover.guests.virsh import QUERY_S, QUERY_TIMEOUT_MS, Virsh
 from mdcluster.failover.host.commands import PATH, CommandOutcome
 from mdcluster.failover.model.guests import Draft, PreparedGuests, is_guest_name
@@ -67,7 +68,7 @@ class Inspector:
     ) -> None:
         self._node, self._calls, self._mesh, self._pools = node, calls, mesh, pools
         self._settings, self._spec_of = settings, spec_of
-        self._workers = Workers()
+        self._workers, self._validator = Workers(), Validator()
         self._drafts: dict[str, Draft] = {}
         calls.serve(GUESTS_PREPARE, self._on_prepare)
         calls.serve(GUESTS_DRAFT, self._on_draft)
@@ -107,6 +108,9 @@ class Inspector:
         if self._pools.failovers():
             with suppress(MdclusterError):  # The other checks report files that cannot be read.
                 texts += await self._on_safeguards(self._node.env.me.node, None)
+                check = partial(shutdown_problem, self._files.root)
+                if problem := await self._in_thread("shutdown", check):
+                    texts.append(problem)
         return errors(Topic.HOST, *texts)
 
     async def _on_safeguards(self, _: NodeId, __: None) -> list[str]:
@@ -134,11 +138,12 @@ class Inspector:
         if not (failover and self._pools.holds(failover)):
             return []
         files, spec = self._files, self._spec_of(failover.config.services)
+        names = self.array_names
 
         def of_disks() -> list[str]:
             running = (guest for guest in guest_names(failover) if find_qemu(files, guest))
             domains = filter(None, map(files.live_domain, running))
-            found = (one for x in domains for one in checks.storage_problems(x, spec, files))
+            found = (one for x in domains for one in checks.storage_problems(x, spec, files, names))
             return [one.text for one in found if isinstance(one, Blocker)]
 
         own = (
@@ -154,6 +159,13 @@ class Inspector:
     @property
     def _files(self) -> LibvirtFiles:
         return LibvirtFiles(self._settings().failover.libvirt_root)
+
+    @property
+    def array_names(self) -> tuple[str, ...]:
+        stable_state = self._node.stable_state
+        return tuple(
+            sorted(one.name for one in map(stable_state.array, stable_state.entries) if one)
+        )
 
     async def _in_thread(self, key: str, work: Callable[[], _T]) -> _T:
         try:
@@ -171,19 +183,25 @@ class Inspector:
         failover = failover_of(self._node.stable_state.cluster, key)
         is_host = host == self._node.env.me.node
         is_holder = is_host or bool(failover and self._pools.holds(failover))
+        names, failovers = self.array_names, self._node.stable_state.cluster.failovers
+        others = [self._spec_of(one.config.services) for one in failovers if one.key != key]
 
         def of_files() -> Iterator[Problem]:
             yield from self._namesakes(key, domains, is_holder=is_holder)
             for domain in domains:
-                yield from checks.file_problems(files, domain, spec)
+                for other in others:
+                    yield from checks.straddling_problems(files, domain, spec, other, names)
+                yield from checks.file_problems(files, domain, spec, names)
                 if is_host and find_qemu(files, domain.name):
                     live = files.live_domain(domain.name)
-                    yield from checks.storage_problems(live or domain, spec, files)
+                    yield from checks.storage_problems(live or domain, spec, files, names)
 
         found = await self._in_thread(key, lambda: [*of_files()])
         virsh = Virsh(partial(self._run, key), self._settings().failover.virsh_program or "")
-        found += [Blocker(text) async for text in checks.libvirt_problems(virsh, domains)]
-        wanted = self._memory_with_neighbours(key, domains, host)
+        found += [
+            Blocker(x) async for x in checks.libvirt_problems(virsh, domains, self._validator)
+        ]
+        wanted = self._with_neighbours(key, domains, host)
         if lack := await self._in_thread(key, partial(memory.shortfall, files, wanted)):
             cure = "add memory, or make guests smaller"
             found.append(Blocker(f"the guests would not fit: {lack}; {cure}"))
@@ -207,10 +225,8 @@ class Inspector:
                     f"another guest is also called {name}; rename it with virsh domrename"
                 )
 
-    def _memory_with_neighbours(
-        self, key: ArrayId, domains: list[Domain], host: str
-    ) -> dict[str, int]:
-        """Return the memory in KiB of each guest that this host would take over if `host` died.
+    def _with_neighbours(self, key: ArrayId, domains: list[Domain], host: str) -> list[Domain]:
+        """Return the guests that this host would take over if `host` died.
 
         These are `domains`, which belong to the failover `key`, and the guests of the other
         failovers on `host`. Guests that are shut down are left out.
@@ -220,7 +236,7 @@ class Inspector:
             off.update(guests_off(failover))
             if failover.key != key and self._host_of(failover) == host:
                 domains += self._stored(failover.key)
-        return {one.name: one.memory_kib for one in domains if one.name not in off}
+        return [one for one in domains if one.name not in off]
 
     async def _run(self, key: str, *argv: str) -> CommandOutcome:
         def call() -> CompletedProcess[str]:
@@ -243,7 +259,7 @@ class Inspector:
         if self._settings().failover.start_program:
             return PROGRAM_OBSTACLE
         off = guests_off(failover)
-        wanted = {x.name: x.memory_kib for x in self._stored(failover.key) if x.name not in off}
+        wanted = [one for one in self._stored(failover.key) if one.name not in off]
         return await self._in_thread(key, partial(memory.shortfall, self._files, wanted))
 
     async def _on_prepare(self, caller: NodeId, draft: Draft) -> PreparedGuests:
@@ -300,7 +316,9 @@ class Inspector:
                 raise GuestError(f"{min(named)} is not one of the failover's guests; {cure}")
         receipts = Receipts(self._settings().paths.state_dir, key)
         area = {one.domain.name: (one.domain.uuid, digests[one.domain.uuid]) for one in stored}
-        work = partial(new_guests, self._files, receipts, spec, named, area)
+        work = partial(
+            new_guests, self._files, receipts, spec, named, area, array_names=self.array_names
+        )
         return await self._in_thread(key, partial(work, takes_all=draft.is_import))
 
     async def _on_check(self, caller: NodeId, token: str) -> list[str]:

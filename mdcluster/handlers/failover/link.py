@@ -215,6 +215,8 @@ class AgentLink:
             self._setup(), self._candidacies(), (*self._jobs.values(),), self._reboot_reason
         )
         plan = plan._replace(pools=self._pools.orders(), guests=self._pools.listed_guests())
+        if plan.pools:
+            plan = plan._replace(array_names=self.guest_checks.array_names)
         has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
         # The agent must also run once more to remove the unit files of the last failover.
         if has_work or self._recent_checks or self._written.candidacies:

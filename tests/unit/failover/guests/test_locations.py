@@ -9,7 +9,9 @@ from mdcluster.core.model.failover import Layer, LayerKind
 from mdcluster.failover.guests import checks, locations
 from mdcluster.failover.guests.domain import parse_domain
 from mdcluster.failover.guests.locations import Location, Locator
+from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.model.records import Spec, VolumeSpec
+from tests.support import guest_hosts
 from tests.support.mock_libvirt import disk_xml, guest_xml
 
 ON, HERE, OUTSIDE = Location.ON_ARRAYS, Location.ON_ARRAYS_HERE, Location.OUTSIDE
@@ -166,7 +168,7 @@ def test_a_guests_logical_volumes_are_found_under_any_name(host):
     devices = over("/dev/mapper/my--vg-web--2", "/dev/my-vg/base") + disk_xml("/dev/other/x")
     domain = parse_domain(guest_xml("web", "/dev/my-vg/web", devices=devices))
     found = checks.logical_volumes(host.files, domain, SPEC)
-    assert found == [("my-vg", "web"), ("my-vg", "web-2"), ("my-vg", "base")]
+    assert [*found] == [("my-vg", "web"), ("my-vg", "web-2"), ("my-vg", "base")]
 
 
 @pytest.mark.parametrize(
@@ -178,3 +180,37 @@ def test_a_shared_directory_must_reach_the_next_host(owner, path, is_safe):
     domain = parse_domain(guest_xml("web", "/dev/my-vg/web", devices=share))
     assert (checks.start_refusal(owner.files, domain, SPEC, is_author=False) is None) is is_safe
     assert checks.start_refusal(owner.files, domain, SPEC, is_author=True) is None
+
+
+async def test_a_guest_on_an_array_with_a_similar_name_does_not_join(host):
+    host.define_all()
+    part = host.own()
+    host.mailbox.write(host.mailbox.plan()._replace(array_names=("r", "r3")))
+    assert await part.is_up()
+    host.define(guest_xml("other", "/dev/md/r3"))
+    host.define(guest_xml("ours", "/dev/md/r4"))
+    assert await part.is_up()
+    assert host.progress.pool == ("web", "db", "ours")
+
+
+async def test_the_guests_thin_snapshots_are_active_before_a_start(host, monkeypatch):
+    """The second guest is off, and could be started by hand. The third has lost its volume."""
+
+    async def run(*argv):
+        if argv[0] != "lvm":
+            return await run_others(*argv)
+        assert "--ignoreactivationskip" in argv
+        if argv[-1] == "my-vg/lost":
+            return CommandOutcome(5, "Failed to find logical volume")
+        host.share_disk(f"/dev/{argv[-1]}", host.root / argv[-1].replace("/", "-"))
+        return CommandOutcome(0, "")
+
+    run_others, guests = host.commands.run, ("web", "db", "lost")
+    monkeypatch.setattr(host.commands, "run", run)
+    monkeypatch.setattr(guest_hosts, "SPEC", SPEC._replace(guests=guests))
+    for guest in guests:
+        host.define(guest_xml(guest, f"/dev/my-vg/{guest}"))
+    assert await host.own(guests, off=("db",)).is_up()
+    assert host.running() == ["web"]
+    assert sorted(one.name for one in host.root.glob("dev/my-vg/*")) == ["db", "web"]
+    assert "lvchange has failed for my-vg/lost" in host.note("lost").detail

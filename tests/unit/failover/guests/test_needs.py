@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.failover.guests import checks
+from mdcluster.failover.guests import checks, memory
 from mdcluster.failover.guests.domain import number_set, parse_domain
 from mdcluster.failover.guests.validation import trial_xml
-from mdcluster.failover.model.records import Blocker, Hazard
+from mdcluster.failover.model.records import Blocker, Hazard, VolumeSpec
 from tests.support.guest_hosts import SPEC
 from tests.support.mock_libvirt import disk_xml, guest_xml
 
@@ -120,6 +120,36 @@ def test_a_console_may_listen_on_the_failovers_address_and_a_free_port(host):
     host.write("proc/net/tcp", "0: 00000000:170D 00000000:0000 0A 0")
     (found,) = problems(host, console, spec=spec)
     assert "the port 5901, which is in use" in found.text
+
+
+def test_huge_pages_are_counted_apart_from_other_memory(host):
+    def lack(*guests):
+        definitions = (guest_xml(f"g{n}", "/dev/md/r", **one) for n, one in enumerate(guests))
+        return memory.shortfall(host.files, map(parse_domain, definitions))
+
+    def huge(mib, pages="", cells=""):
+        backing = f"<memoryBacking><hugepages>{pages}</hugepages></memoryBacking>"
+        return {"mib": mib, "extra": f"{backing}<cpu><numa>{cells}</numa></cpu>"}
+
+    sizes_kib = {"MemTotal": 10_000 << 10, "Hugepagesize": 2048, "Hugetlb": 8000 << 10}
+    host.write("proc/meminfo", "".join(f"{x}: {kib} kB\n" for x, kib in sizes_kib.items()))
+    host.write("sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages", "4000")
+    assert lack(huge(8000), {"mib": 1000}) is None
+    assert lack({"mib": 1001}) == "1001 MiB of memory are needed, and 1000 MiB are left"
+    assert lack(huge(4000), huge(4002, "<page size='2048'/>")) == (
+        "8002 MiB of huge pages of 2048 KiB are needed, and 8000 MiB are left"
+    )
+    assert "of 1048576 KiB are needed, and 0 MiB" in lack(huge(1024, "<page size='1048576'/>"))
+    one_cell = "<page size='2048' nodeset='1'/>", f"<cell id='1' memory='{2000 << 10}'/>"
+    assert lack(huge(4000, *one_cell)).startswith("2000 MiB of memory")
+
+
+def test_a_disk_on_another_failover_is_named_as_such(host):
+    other = SPEC._replace(volumes=(VolumeSpec("r2"),))
+    disks = disk_xml("/dev/md/r2", "vdb") + disk_xml("/dev/sda", "vdc")
+    domain = parse_domain(guest_xml("web", "/dev/md/r1", devices=disks))
+    (found,) = checks.straddling_problems(host.files, domain, SPEC, other, ["r", "r2"])
+    assert found.text.startswith("the disk vdb of web, /dev/md/r2, is on the failover of r2")
 
 
 def test_an_optional_medium_may_be_missing(host):
