@@ -1,6 +1,7 @@
 """One host's libvirt for tests: the files and the switches of `mock_virsh.py`."""
 
 import json
+import marshal
 import os
 import shlex
 import shutil
@@ -9,6 +10,8 @@ import subprocess
 import sys
 import uuid
 from contextlib import suppress
+from functools import cache
+from importlib.util import MAGIC_NUMBER
 from itertools import pairwise
 from pathlib import Path
 
@@ -53,6 +56,13 @@ def guest_xml(name, disk, *, mib=64, cache="none", devices="", extra="", machine
 """
 
 
+@cache
+def _compiled_virsh():
+    """Python would otherwise compile the script for each call, which takes longer than the call."""
+    code = compile(Path(mock_virsh.__file__).read_text(), mock_virsh.__file__, "exec")
+    return MAGIC_NUMBER.ljust(16, b"\0") + marshal.dumps(code)
+
+
 class MockLibvirt:
     """`logs` is a directory that all hosts share. `run_dir` is that of the host's daemon."""
 
@@ -69,7 +79,8 @@ class MockLibvirt:
         self.write("usr/share/OVMF/OVMF_CODE_4M.fd")
         self.write("sys/class/net/br0/ifindex")
         self.set_memory(mib=4096)
-        words = shlex.join([sys.executable, "-IS", mock_virsh.__file__, str(root)])
+        (program := root / "mock/virsh.pyc").write_bytes(_compiled_virsh())
+        words = shlex.join([sys.executable, "-IS", str(program), str(root)])
         self.write("virsh", f'#!/bin/sh\nexec {words} "$@"\n').chmod(0o755)
 
     @property
