@@ -31,7 +31,7 @@ HELP_TOPICS := \
 	'Everyday: demo check test lint unit scenarios cluster sim generated clean' \
 	'Longer tests: test-extended test-debian soak fuzz' \
 	'The simulator: planted forecasts sim-soak coverage' \
-	'Random walks: walk copy-walk pairs kernel-walk kernel-pairs' \
+	'Random walks: walk copy-walk pool-walk pairs kernel-walk kernel-pairs' \
 	'Guests with real kernels: vm-core vm vm-smoke vm-fixed vm-soak lab' \
 	'Figures and pictures: bench vm-bench plot screenshot' \
 	'Installation: deb upgrade-check install install-host uninstall' \
@@ -94,7 +94,7 @@ extended-simulated:
 
 extended-real:
 	$(ALONE) extended-tools uml-tools
-	$(ALONE) extended copy-walk pairs-fixed kernel-walk-fixed $(or $(VM),vm-fixed) WALK_SEED=1 WALK_STEPS=60
+	$(ALONE) extended copy-walk pool-walk-fixed pairs-fixed kernel-walk-fixed $(or $(VM),vm-fixed) WALK_SEED=1 WALK_STEPS=60
 
 # `make test` and `make test-extended` in one. Whatever only computes runs in the time that the rest
 # spends waiting. The simulator's seeds include those of `make check`.
@@ -116,7 +116,7 @@ extended: $(READY)
 
 SOAK_SEED := $(or $(SEED),$(shell shuf -i 1-99999999 -n 1))
 SOAK := sim-soak forecast-soak SEEDS=4000 FIRST=$(SOAK_SEED) soak-tests cluster DELAYS=$(SOAK_SEED) \
-	walk copy-walk pairs WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke VM_SEED=$(SOAK_SEED)
+	walk copy-walk pool-walk pairs WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke VM_SEED=$(SOAK_SEED)
 
 soak: ## new seeds, random delays and guests, the tests marked `soak` (80 min; SEED=n: again)
 	@echo 'the seed of every part: make soak SEED=$(SOAK_SEED)'
@@ -185,6 +185,13 @@ walk: $(READY) ## WALK_S=1200 seconds of random commands and faults on real daem
 
 copy-walk: $(READY) ## the same with damaged disks and mistakes: no block may lose its last good copy
 	$(BIN)/python -m tests.walk.copies $(WALK)
+
+.PHONY: pool-walk pool-walk-fixed
+pool-walk: $(READY) ## an administrator's work on guests, between crashes and absences of their hosts
+	$(IN_MEMORY) $(BIN)/python -m tests.walk.pool $(WALK)
+
+pool-walk-fixed: $(READY)
+	$(IN_MEMORY) $(BIN)/python -m tests.walk.pool --seed 1 --steps 10
 
 .PHONY: pairs pairs-fixed kernel-pairs
 PAIRS = $(BIN)/python -m tests.walk.pairs $(if $(WALK_SEED),--seed $(WALK_SEED))

@@ -17,7 +17,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
-from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -25,7 +24,7 @@ from typing import Final, TypeVar
 from mdcluster.core.model.failover import GUESTS_MAX, Duty, GuestState
 from mdcluster.failover.guests import checks
 from mdcluster.failover.guests.blobs import Blobs
-from mdcluster.failover.guests.bundles import Bundle, decode
+from mdcluster.failover.guests.bundles import Bundle, decode, encode
 from mdcluster.failover.guests.domain import Domain, GuestError
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.local import LocalGuest, LocalGuests, Scan
@@ -33,7 +32,6 @@ from mdcluster.failover.guests.notes import GuestKeeper, assignment_of, note, no
 from mdcluster.failover.guests.packing import Packer, restore_state
 from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.receipts import Newer, Receipts
-from mdcluster.failover.guests.sealing_keys import Sealing, SealingKeys
 from mdcluster.failover.guests.virsh import Virsh
 from mdcluster.failover.host.directory_watch import DirectoryWatch
 from mdcluster.failover.host.host import Host
@@ -71,8 +69,6 @@ class Pool:
         self._stored: dict[str, Bundle | None] = {}  # by UUID; None if it cannot be read
         self._editions: dict[str, object] | None = None  # since this host has had the arrays alone
         self._on_arrays: dict[str, tuple[LocalGuest, bool]] = {}
-        self._keys = SealingKeys(host, keeper)
-        self._sealings: dict[str, Sealing] = {}  # by UUID, for the bundle that was last packed
         self._tidied_turn: int | None = None
         self._directories: list[Path] = []
 
@@ -153,7 +149,6 @@ class Pool:
             order = None if order and order.error else order
             try:
                 self._scan = await self.in_thread(partial(self._look, order))
-                await self._unseal()
                 self._forget_and_rename()
                 if order and self._may_add:
                     problems += await self._add(order)
@@ -178,19 +173,8 @@ class Pool:
     def _bundle(self, uuid: str, digest: str) -> Bundle | None:
         if digest and digest not in self._bundles:
             with suppress(GuestError, FileNotFoundError):
-                bundle = decode(self._blobs.get(digest), uuid)
-                # Until it is opened, a sealed bundle must not start its guest with a blank TPM.
-                self._bundles[digest] = replace(bundle, is_stub=True) if bundle.sealed else bundle
+                self._bundles[digest] = decode(self._blobs.get(digest), uuid)
         return self._bundles.get(digest)
-
-    async def _unseal(self) -> None:
-        for known in self._keeper.progress.guests:
-            self._bundle(known.uuid, known.digest)
-        for digest, bundle in [*self._bundles.items()]:
-            if bundle.sealed:
-                opened = self._bundles[digest] = await self._keys.opened(bundle)
-                if self._stored.get(uuid := bundle.domain.uuid) is bundle:
-                    self._stored[uuid] = opened
 
     def _last_bundle(self, known: GuestProgress) -> Bundle | None:
         return self._bundle(known.uuid, known.digest) or self._stored.get(known.uuid)
@@ -345,22 +329,15 @@ class Pool:
     async def _pack(self, known: GuestProgress, guest: LocalGuest) -> None:
         last, is_off = self._last_bundle(known), known.state is GuestState.OFF
         bundle = await self.in_thread(partial(self._packer.pack, guest, last, is_off=is_off))
-        sealing = await self._keys.sealing_for(bundle, is_alone=self._may_add)
-        if not (known.digest and bundle is last and sealing == self._sealings.get(known.uuid)):
-            await self._store(known, bundle, last, sealing)
-        if sealing.problem:
-            raise GuestError(sealing.problem)
-
-    async def _store(
-        self, known: GuestProgress, bundle: Bundle, last: Bundle | None, sealing: Sealing
-    ) -> None:
+        if known.digest and bundle is last:
+            return
         is_named = known.name in self._keeper.progress.job.spec.guests
         has_other_disks = last is not None and last.domain.disks != bundle.domain.disks
         if has_other_disks and not is_named and not await self._stays(bundle.domain):
             self._remove(known, "it has no disk on the arrays any more")
             return
-        digest = await self.in_thread(lambda: self._blobs.put(sealing.encode(bundle)))
-        self._bundles[digest], self._sealings[known.uuid] = bundle, sealing
+        digest = await self.in_thread(lambda: self._blobs.put(encode(bundle)))
+        self._bundles[digest] = bundle
         note(self._keeper, known.name, digest=digest)
         await self.in_thread(partial(self._receipts.put, bundle, digest))
 
@@ -456,8 +433,6 @@ class Pool:
             raise GuestError("its definition on the array is damaged; define it with virsh define")
         if bundle.is_stub:
             cure = f"move the failover to {bundle.author}, where it last ran"
-            if bundle.sealed:
-                raise GuestError(f"the array has no key for its TPM and passwords; {cure}")
             raise GuestError(f"the array had no room for its definition; {cure}")
         return bundle
 

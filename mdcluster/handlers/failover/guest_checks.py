@@ -30,7 +30,6 @@ from mdcluster.failover.guests.obstacles import PROGRAM_OBSTACLE
 from mdcluster.failover.guests.processes import find_qemu
 from mdcluster.failover.guests.receipts import Receipts
 from mdcluster.failover.guests.safeguards import missing_safeguards, shutdown_problem
-from mdcluster.failover.guests.sealing import sealing_problems
 from mdcluster.failover.guests.validation import Validator
 from mdcluster.failover.guests.virsh import QUERY_S, QUERY_TIMEOUT_MS, Virsh
 from mdcluster.failover.host.commands import PATH, CommandOutcome
@@ -189,7 +188,6 @@ class Inspector:
 
         def of_files() -> Iterator[Problem]:
             yield from self._namesakes(key, domains, is_holder=is_holder)
-            yield from sealing_problems(spec, domains)
             for domain in domains:
                 for other in others:
                     yield from checks.straddling_problems(files, domain, spec, other, names)
