@@ -1,8 +1,8 @@
 """What protects guests on a host: libvirt's hook, the udev rule for their disks, and the service
 libvirt-guests.
 
-`--guest` refuses a host without the hook or the rule. The doctor reports all three. No takeover
-asks for them.
+`--guest` refuses a host that lacks one, and the doctor reports it. Only the service's absence can
+be accepted as a risk. No takeover asks for them.
 """
 
 import os

@@ -108,10 +108,12 @@ class Inspector:
         if self._pools.failovers():
             with suppress(MdclusterError):  # The other checks report files that cannot be read.
                 texts += await self._on_safeguards(self._node.env.me.node, None)
-                check = partial(shutdown_problem, self._files.root)
-                if problem := await self._in_thread("shutdown", check):
-                    texts.append(problem)
+                texts += await self._shutdown_problems()
         return errors(Topic.HOST, *texts)
+
+    async def _shutdown_problems(self) -> list[str]:
+        problem = await self._in_thread("shutdown", partial(shutdown_problem, self._files.root))
+        return [problem] if problem else []
 
     async def _on_safeguards(self, _: NodeId, __: None) -> list[str]:
         check = partial(missing_safeguards, self._settings().failover.libvirt_root)
@@ -331,7 +333,8 @@ class Inspector:
             *map(parse_domain, draft.definitions),
         ]
         newest = [*{one.uuid: one for one in domains if one.name not in off}.values()]
-        return _texts(await self._problems(draft.services, newest, draft.source))
+        found = _texts(await self._problems(draft.services, newest, draft.source))
+        return [*found, *await self._shutdown_problems()]
 
 
 def _texts(problems: Iterable[Problem]) -> list[str]:
