@@ -29,7 +29,7 @@ class FailoverCommands:
     def do_failover(self, *words):
         """`failover r0 [r1] [nodes=a,b] [prefer=b] [reboot]` stops the arrays, and groups them."""
         first = next(iter(self.hosts))
-        arrays = [word for word in words if "=" not in word and word != "reboot"]
+        arrays = [word for word in words if "=" not in word and word not in ("reboot", "libvirt")]
         before = len(self.out)
         for array in arrays:
             for verb in ("exclusive", "stop-on"):
@@ -66,6 +66,13 @@ class FailoverCommands:
         """`guest b web off`: the guest on that host gets into this state by itself."""
         self._host(name).agent.guests.states[guest] = model.GuestState(state)
 
+    def do_install(self, name, array, guest):
+        """`install b r0 web`: the user adds a guest to the group's pool on that host."""
+        self._host(name).agent.install(array, guest)
+
+    def do_undefine(self, name, array, guest):
+        self._host(name).agent.undefine(array, guest)
+
     def do_crash_guest(self, name, guest):
         self._host(name).agent.guests.crash(guest)
 
@@ -95,9 +102,8 @@ class FailoverCommands:
                 names = agent.services[array].guests
                 states = [f"{one.name} {one.state}" for one in agent.guests.statuses(names)]
                 states += [f"{x} paused" for x in names if x in agent.guests.arrivals]
-                self._print(
-                    f"{name}: {', '.join(states) or 'no guest'}; from {agent.definitions[array]}"
-                )
+                source = agent.definitions[array] or "the array"
+                self._print(f"{name}: {', '.join(states) or 'no guest'}; from {source}")
 
     def do_no_carrier(self, array, *names):
         """`no-carrier r0 a b`: only on these hosts, the link with the group's address is down."""
@@ -128,6 +134,8 @@ class FailoverCommands:
                 group.failed_change and f"undone: {group.failed_change}",
                 ", ".join(map(_guest_text, guest_notes(group).values())),
                 group.definitions and f"definitions {group.definitions}",
+                group.importer and f"imported from {group.importer}",
+                group.pool is not None and f"pool {','.join(group.pool) or 'empty'}",
             )
             self._print(f"{group.key}: {'; '.join(filter(None, facts))}")
 
@@ -197,15 +205,18 @@ class FailoverCommands:
 
     def change_failover(self, *words):
         options = dict(word.split("=") for word in words if "=" in word)
-        volumes = [model.Volume(x) for x in words if "=" not in x and x != "reboot"]
+        volumes = [
+            model.Volume(x) for x in words if "=" not in x and x not in ("reboot", "libvirt")
+        ]
         volumes[0] = replace(volumes[0], mount_point=options.get("mount", ""))
         nodes, preferred, guests = (
             tuple(options[key].split(",")) if key in options else ()
             for key in ("nodes", "prefer", "guests")
         )
         services = model.Services(tuple(volumes), options.get("address", ""), guests=guests)
+        services = replace(services, libvirt="libvirt" in words)
         config = model.FailoverConfig(services, nodes, preferred, "reboot" in words)
-        return SetFailover(config, options.get("definitions", ""))
+        return SetFailover(config, options.get("definitions", ""), options.get("importer", ""))
 
     def change_old_candidates(self, array, nodes):
         """`old-candidates r0 a,b` stores these candidates unchecked, as an earlier release did."""

@@ -7,7 +7,7 @@ from random import Random
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import MoveFailover, SetDrained, SetFailover
 from mdcluster.core.model.failover import GuestState, Phase
-from mdcluster.core.rules.failover.guests import failed_guests, guest_notes, guests_off
+from mdcluster.core.rules.failover.guests import failed_guests, guest_names, guest_notes, guests_off
 from tests.sim.failover import COMMANDS, FAULTS, HINDRANCES, Failovers
 from tests.sim.faults import SECOND_US
 from tests.sim.swarm import random_config
@@ -33,6 +33,7 @@ MINIMUM_COUNTS = {f"strikes, {step}": 0.001 for step in STEPS}
 MINIMUM_COUNTS |= {"guests, resumed": 0.1, "guests, shut down": 0.02, "guests, reply lost": 0.004}
 MINIMUM_COUNTS |= {"migrations, over": 0.15, "migrations, split": 0.01}
 MINIMUM_COUNTS |= {"guests, failed starts": 0.005, "guests, crashed": 0.005}
+MINIMUM_COUNTS |= {"guests, pool changes": 0.005}
 
 
 class Migrations(Failovers):
@@ -70,7 +71,7 @@ class Migrations(Failovers):
 
     def _check_start(self, host, guest):
         for group in self.groups:
-            if guest not in group.config.services.guests:
+            if guest not in guest_names(group):
                 continue
             if guest in self._off:
                 self.world.check.fail(f"(13) {host.name} starts {guest}, which is off")
@@ -78,7 +79,7 @@ class Migrations(Failovers):
                 self.world.check.fail(f"(13) {host.name} starts {guest} beside another holder")
 
     def _follow_groups(self):
-        listed = {name for group in self.groups for name in group.config.services.guests}
+        listed = {name for group in self.groups for name in guest_names(group)}
         self._off &= listed
         failed = {pair for group in self.groups for pair in _failed_guest_starts(group)}
         self._counts["guests, failed starts"] += len(failed - self._failed_guests)
@@ -105,9 +106,9 @@ class Migrations(Failovers):
     def _unsettled_reasons(self):
         reasons = super()._unsettled_reasons()
         for group in self.groups:
-            wanted = {*group.config.services.guests} - {*guests_off(group)}
+            wanted = {*guest_names(group)} - {*guests_off(group)}
             running = {x for agent in self.agents.values() for x in agent.guests.executing()}
-            if group.migration or wanted != running & {*group.config.services.guests}:
+            if group.migration or wanted != running & {*guest_names(group)}:
                 reasons.append(f"(13) the guests do not run as recorded: {running} in {group}")
             if any(one.substate or one.has_failed_to_start for one in guest_notes(group).values()):
                 reasons.append(f"(13) a guest's trouble outlasts its start: {group}")
@@ -137,7 +138,7 @@ class Migrations(Failovers):
 
     def move_cold(self):
         group = self.rng.choice(self.groups)
-        has_guests = bool(group.config.services.guests)
+        has_guests = group.config.services.runs_guests
         self._submit(MoveFailover(group.key, self.rng.choice(self.world.hosts).name, has_guests))
 
     def drain_cold(self):
@@ -146,7 +147,8 @@ class Migrations(Failovers):
     def change(self):
         group = self.rng.choice(self.groups)
         services = self._services(group.config.services.volumes)
-        services = replace(services, guests=services.guests[:: self.rng.choice((1, -1))])
+        order = services.guests[:: self.rng.choice((1, -1))]
+        services = replace(services, guests=order, libvirt=group.config.services.libvirt)
         self._submit(SetFailover(replace(group.config, services=services)))
 
     def switch_guest(self):
@@ -165,8 +167,28 @@ class Migrations(Failovers):
                 agent.guests.start(name)
                 self._off.discard(name)
 
+    def manage_pool(self):
+        """Install or delete a guest. The first time, make the failover follow libvirt."""
+        group = self.rng.choice(self.groups)
+        if not (services := group.config.services).libvirt:
+            self._submit(
+                SetFailover(replace(group.config, services=replace(services, libvirt=True)))
+            )
+        for host in self._servers(group.key):
+            agent = self.agents[host]
+            status, order = agent.statuses[group.key], agent.orders[group.key]
+            is_alone = order.duty is model.Duty.ALONE and order.turn == status.turn
+            is_up = status.state is model.ServiceState.UP and not host.frozen
+            if not (is_alone and is_up and agent.services[group.key].libvirt):
+                continue
+            self._counts["guests, pool changes"] += 1
+            if (names := agent.services[group.key].guests) and self.rng.random() < 0.4:
+                agent.undefine(group.key, self.rng.choice(names))
+            else:
+                agent.install(group.key, f"new{self._counts['guests, pool changes']}")
+
     def _hinder_guest(self, how):
-        names = self.rng.choice(self.groups).config.services.guests
+        names = guest_names(self.rng.choice(self.groups))
         for agent in self.agents.values() if names else ():
             setattr(agent.guests, how, {self.rng.choice(names)})
             self.world.after_us(3 * SECOND_US, setattr, agent.guests, how, set())
@@ -181,7 +203,7 @@ class Migrations(Failovers):
     def fail_guest_start(self):
         """For a while, one guest cannot start on a host, to which its group is asked to move."""
         group, host = self.rng.choice(self.groups), self.rng.choice(self.world.hosts)
-        if names := group.config.services.guests:
+        if names := guest_names(group):
             guests = self.agents[host].guests
             guests.unstartable = {self.rng.choice(names)}
             self.world.after_us(4 * SECOND_US, setattr, guests, "unstartable", set())
@@ -257,6 +279,7 @@ def guest_config(seed):
     actions += (*rng.sample(ACTIONS, rng.randint(1, 3)), *rng.sample(FAULTS, rng.randrange(2)))
     actions += (*rng.sample(HINDRANCES, rng.randrange(2)),)
     actions += (*Random(f"guest faults {seed}").sample(GUEST_FAULTS, seed % 3),)
+    actions += ("manage_pool",) * 2 * (seed % 2)
     config = random_config(seed)
     config.script = partial(Migrations, actions, rng.sample(STRIKES, rng.randint(1, 4)))
     config.arrays = rng.choice((1, 2))

@@ -40,6 +40,8 @@ class ServiceAgent:
 
     def _shown(self, status):
         status = replace(status, definitions=self.definitions.get(status.group, ""))
+        if (services := self.services.get(status.group)) and services.libvirt:
+            status = replace(status, pool=services.guests)
         if status.state is ServiceState.STARTING:
             return replace(status, step=self.step)
         has_fault = status.state is ServiceState.UP and status.group in self.without_carrier
@@ -106,9 +108,28 @@ class ServiceAgent:
         return self._with_guests(status)
 
     def _run(self, order):
-        self.guests.stop({*self._guests_of(order.group)} - {*order.services.guests})
-        self.services[order.group] = order.services
+        services = order.services
+        if services.libvirt:  # The list is only an order, and `services.guests` becomes the pool.
+            pool = self._guests_of(order.group) if order.group in self.services else order.guests
+            first = (x for x in services.guests if x in pool)
+            services = replace(services, guests=tuple(dict.fromkeys((*first, *sorted(pool)))))
+        self.guests.stop({*self._guests_of(order.group)} - {*services.guests})
+        self.services[order.group] = services
         self.definitions[order.group] = order.definitions
+
+    def install(self, group, name):
+        """Do as virt-install does on the owner."""
+        services = self.services[group]
+        self.services[group] = replace(services, guests=(*services.guests, name))
+        self.guests.start(name)
+        self.statuses[group] = self._with_guests(self.statuses[group])
+
+    def undefine(self, group, name):
+        services = self.services[group]
+        self.services[group] = replace(
+            services, guests=(*(x for x in services.guests if x != name),)
+        )
+        self.guests.stop([name])
 
     def _with_guests(self, status):
         return replace(status, guests=self.guests.statuses(self._guests_of(status.group)))

@@ -51,6 +51,13 @@ BUGS = {
     "a_change_ends_unreported": (policy, "after_change", _ended_at_once, "changes"),
     "an_inactive_array_joins": (rules, "revised", lambda group, _: group, "changes"),
     "a_takeover_starts_every_guest": (services, "guests_off", lambda _: (), "guests"),
+    "a_takeover_starts_the_list": (
+        services,
+        "guest_names",
+        lambda x: x.config.services.guests,
+        "pool",
+    ),
+    "an_import_never_ends": (guests, "with_origin", lambda group, *_: group, "pool"),
     "a_crash_outlasts_the_owner": (guests, "without_guest_failures", lambda group: group, "guests"),
     "a_stale_status_counts": (guests, "is_current", lambda *_: True, "guests"),
     "a_new_list_drops_the_notes": (
