@@ -25,7 +25,7 @@ from mdcluster.control.storage_test import StorageTestStep, decode_step
 from mdcluster.core.model.failover import Services
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.forecast.facts import NodeFacts
-from mdcluster.failover.model.guests import Draft, PreparedGuests
+from mdcluster.failover.model.guests import ArrivalOutlook, Draft, GuestRequest, PreparedGuests
 from mdcluster.failover.model.questions import Move
 from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.members.marks import Mark, MarkRequest
@@ -167,3 +167,11 @@ GUESTS_SAFEGUARDS: Final = RemoteCall("guests_safeguards", _NONE, TEXTS)
 """What the node lacks of libvirt's hook and the guests' udev rule. 0.9 does not have this call."""
 GUESTS_ARRIVAL_CHECK: Final = RemoteCall("guests_arrival_check", _WORD, FINDING)
 """Why the guests of the failover with this key could not migrate to the node."""
+GUESTS_OUTLOOK: Final = RemoteCall("guests_outlook", _WORD, record(ArrivalOutlook))
+"""What the node lacks for the guests of the failover with this key, as they run now."""
+GUESTS_RUNNING_XML: Final = RemoteCall(
+    "guests_running_xml",
+    ArgumentFormat[GuestRequest](lambda text: GuestRequest(*text.partition("/")[::2]), "/".join),
+    TEXT,
+)
+"""A guest's XML as it runs on the node, without passwords, or '' if it does not run there."""

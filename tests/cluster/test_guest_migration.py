@@ -86,6 +86,31 @@ def test_an_impossible_migration_is_refused_before_anything_changes(cluster):
     assert (a.boots("web"), cluster.running()) == (1, {"web": "a", "db": "a"})
 
 
+def test_a_cd_that_the_target_lacks_keeps_all_guests_in_place(cluster):
+    a, b, _ = cluster.libvirt.values()
+    a.virsh("attach-disk", "db", "/seed.iso", "sda", "--type", "cdrom", "--mode", "readonly")
+    status = a.root / "run/libvirt/qemu/db.xml"
+    nat = "<interface type='user'/></devices>"
+    a.write(status, status.read_text().replace("</devices>", nat))
+    text = refusal(cluster, "c", "--failover-move", "r", "b")
+    assert "on b, db needs /seed.iso" in text and "nothing was changed" in text
+
+    iso = b.write("seed.iso")
+    text = cluster.command("--failover-move", "r", "b", "--dry-run")
+    assert "a migration cuts the connections of db" in text
+
+    agent = int((Mailbox(cluster["b"].socket.parent).directory / "pid").read_text())
+    os.kill(agent, signal.SIGSTOP)  # It gets ready only after the file has gone.
+    try:
+        command = cluster.pool.submit(refusal, cluster, "c", "--failover-move", "r", "b")
+        cluster.until(lambda: cluster.group().migration, "the command's check has passed")
+        iso.unlink()
+    finally:
+        os.kill(agent, signal.SIGCONT)
+    assert "stays on a" in (text := command.result()) and "on b, db needs /seed.iso" in text
+    assert cluster.running() == {"web": "a", "db": "a"}
+
+
 def test_a_failed_migration_leaves_the_guests_running_until_they_are_reunited(cluster):
     a, b, _ = cluster.libvirt.values()
     b.switch("web.unstartable")

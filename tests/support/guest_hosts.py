@@ -16,6 +16,7 @@ from mdcluster.failover.model.records import (
     Assignment,
     HostSetup,
     Job,
+    ListedGuest,
     Mailbox,
     Plan,
     PoolOrder,
@@ -77,7 +78,7 @@ class GuestHost(MockLibvirt):
         order = PoolOrder("g", epoch, known=known, off=off, is_import=is_import)
         self.mailbox.write(Plan(setup, jobs=(self.progress.job,), pools=(order,)))
         self.read_area()
-        Permits(self.mailbox.directory).list_only(known)
+        Permits(self.mailbox.directory).list_only([*map(ListedGuest, known)])
         return self.part()
 
     def part(self):

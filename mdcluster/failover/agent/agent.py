@@ -40,6 +40,7 @@ from mdcluster.failover.model.questions import (
 )
 from mdcluster.failover.model.records import (
     HostSetup,
+    ListedGuest,
     Progress,
     Report,
     Spec,
@@ -74,7 +75,7 @@ class Agent:
         self._workers: set[asyncio.Task[None]] = set()
         self._chores: set[asyncio.Task[None]] = set()  # These must end before the agent does.
         self._installed: tuple[list[Spec], HostSetup] | None = None
-        self._listed_guests: set[str] | None = None
+        self._listed_guests: set[ListedGuest] | None = None
         self._is_leaving = self._is_rebooting = self._is_wake_due = False
 
     async def serve(self) -> None:
@@ -171,8 +172,11 @@ class Agent:
 
         The hook lets a listed guest start only with the agent's permit.
         """
-        held = (name for run in self._live_runs for name in run.progress.guest_names)
-        guests = {*filter(is_guest_name, (*self._plan.guests, *held))}
+        guests = {*self._plan.guests}
+        for progress in (run.progress for run in self._live_runs):
+            uuids = {one.name: one.uuid for one in progress.guests}
+            guests |= {ListedGuest(name, uuids.get(name, "")) for name in progress.guest_names}
+        guests = {one for one in guests if is_guest_name(one.name)}
         if guests != self._listed_guests:
             with suppress(OSError):  # The next tick tries again.
                 Permits(self._host.mailbox.directory).list_only(guests)

@@ -13,7 +13,8 @@ area* of the failover's first array, and the guests that have one are the failov
   `receipts.py` recognises the files of an earlier run. The daemon reads and writes the area
   (`handlers/failover/pools.py`), and exchanges the bundles with the agent through `blobs.py`.
 * The agent also carries out a live migration (`duties.py`). `obstacles.py` finds the reasons
-  against one, `sending.py` moves one guest, and `departure.py` notices when that guest has left.
+  against one, with `migratable.py` for the guests' devices and `cpus.py` for the hosts' CPUs.
+  `sending.py` moves one guest, and `departure.py` notices when that guest has left.
 * `unmanaged.py` migrates a guest that has no failover, for `mdcadm --migrate-guest`.
 * The daemon checks that the guests could start on this host (`handlers/failover/guest_checks.py`,
   with `imports.py`, `checks.py`, `memory.py` and `safeguards.py`), and so does each start.

@@ -146,7 +146,8 @@ class Duties:
 
     async def _send_all(self, assignment: Assignment) -> None:
         states = {x: state for x, state in (await self._states()).items() if state.is_active}
-        if problem := obstacles.of_states(states):
+        progress, peer = self._keeper.progress, assignment.peer
+        if problem := await obstacles.of_guests(self._host, self._commands, progress, peer):
             self._save(turn=assignment.turn, error=problem)
         for number, guest in enumerate(states, 1):
             if self._saved.turn == assignment.turn or self.assignment != assignment:

@@ -133,7 +133,7 @@ async def of_target(here: Virsh, there: Virsh, peer: str, domains: Sequence[Doma
     return found
 
 
-def of_arrival(files: LibvirtFiles, domains: Sequence[Domain], spec: Spec) -> str | None:
+def of_arrival(files: LibvirtFiles, domains: Sequence[Domain], spec: Spec) -> list[str]:
     """Return what this host lacks for guests that run elsewhere with `domains`. This blocks."""
     found = list[str]()
     for domain in domains:
@@ -142,7 +142,7 @@ def of_arrival(files: LibvirtFiles, domains: Sequence[Domain], spec: Spec) -> st
         )
         # The usual checks would only advise to copy a medium, which may be gone on the owner too.
         found += [*_missing_media(files, domain, spec)] or problems
-    return summary(found)
+    return found
 
 
 def _missing_media(files: LibvirtFiles, domain: Domain, spec: Spec) -> Iterator[str]:

@@ -7,6 +7,8 @@ from collections.abc import Collection
 from enum import StrEnum
 from pathlib import Path
 
+from mdcluster.failover.model.records import ListedGuest
+
 
 class GuestMark(StrEnum):
     LISTED = "listed"  # A failover has this guest, so it needs one of the other marks.
@@ -42,10 +44,18 @@ class Permits:
         for guest in guests:
             (self._directory / f"{guest}.{mark}").unlink(missing_ok=True)
 
-    def list_only(self, guests: Collection[str]) -> None:
+    def list_only(self, guests: Collection[ListedGuest]) -> None:
+        """Each mark has the UUIDs of the guests with that name, so that the hook can pass any other
+        guest. If one of them is unknown, the mark is empty, and concerns all with that name."""
+        uuids: dict[str, set[str]] = {}
+        for name, uuid in guests:
+            uuids.setdefault(name, set()).add(uuid)
         for path in self._directory.glob(f"*.{GuestMark.LISTED}"):
-            if path.stem not in guests:
+            if path.stem not in uuids:
                 path.unlink()
                 self.revoke([path.stem])
-        for guest in guests:
-            self.give(guest, GuestMark.LISTED)
+        for name, found in uuids.items():
+            self._directory.mkdir(exist_ok=True)
+            # The hook finds the file empty meanwhile, which refuses more and not less.
+            text = "" if "" in found else "".join(f"{one}\n" for one in sorted(found))
+            (self._directory / f"{name}.{GuestMark.LISTED}").write_text(text)

@@ -200,6 +200,11 @@ class PoolOrder(NamedTuple):
     error: str = ""  # why the guests cannot be taken from the area
 
 
+class ListedGuest(NamedTuple):
+    name: str
+    uuid: str = ""  # empty while it is unknown
+
+
 class Plan(NamedTuple):
     """The file in which the daemon tells the agent what to run, and with which settings."""
 
@@ -208,7 +213,7 @@ class Plan(NamedTuple):
     jobs: tuple[Job, ...] = ()
     reboot_reason: str = ""
     pools: tuple[PoolOrder, ...] = ()
-    guests: tuple[str, ...] = ()  # those of the failovers that may come to this host
+    guests: tuple[ListedGuest, ...] = ()  # those of the failovers that may come to this host
     array_names: tuple[str, ...] = ()  # all of the cluster's, while a failover here has guests
 
 

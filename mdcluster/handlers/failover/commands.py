@@ -55,7 +55,7 @@ class FailoverCommands:
         for goal in self._goals(verb, args).values():
             if (old := goal.before) and old.owner and self._stops_services(goal, args, old):
                 risks.append(interruption(old, is_cold=self._is_cold(goal, args)))
-        await self._check_migrations(verb, args, sink)
+        risks += await self._check_migrations(verb, args, sink)
         risks += await self._check_users(verb, args)
         return plan._replace(risks=(*plan.risks, *risks))
 
@@ -68,7 +68,7 @@ class FailoverCommands:
         checked = Checked() if is_retry else await self._configurator.check(args, sink)
         warnings = [*checked.warnings, *([] if is_retry else await self._check_users(verb, args))]
         if not is_retry:
-            await self._check_migrations(verb, args, sink)
+            warnings += await self._check_migrations(verb, args, sink)
         goals, relay = self._goals(verb, args), ReplySink(NO_ID, relay_progress, sink.caller)
         for start in checked.activations:
             event = ChangeRequested(f"{start.array}/{uuid4()}", start, False)
@@ -105,9 +105,13 @@ class FailoverCommands:
         is_stop = goal.verb in (Verb.FAILOVER_STOP, Verb.FAILOVER_REMOVE)
         return is_stop or (isinstance(args, NodeArgs | FailoverMoveArgs) and args.cold)
 
-    async def _check_migrations(self, verb: Verb, args: AnyFailoverArgs, sink: ReplySink) -> None:
-        """Refuse a move or a drain whose guests could not migrate live, unless it has `--cold`."""
-        calls, cluster, found = self._node.runtime.remote_calls, self._view().cluster, []
+    async def _check_migrations(
+        self, verb: Verb, args: AnyFailoverArgs, sink: ReplySink
+    ) -> list[str]:
+        """Refuse a move or a drain whose guests could not migrate live, unless it has `--cold`.
+        Return the warnings about the migrations."""
+        calls, cluster = self._node.runtime.remote_calls, self._view().cluster
+        found, warnings = [], list[str]()
         goals = self._goals(verb, args) if verb in (Verb.DRAIN, Verb.FAILOVER_MOVE) else {}
         for array, goal in goals.items():
             failover, info = failover_of(cluster, array), goal.before
@@ -116,11 +120,14 @@ class FailoverCommands:
             if not self._is_cold(goal, args):
                 sink.waiting(f"checking whether the guests of {info.name} can migrate")
                 target = goal.node if verb is Verb.FAILOVER_MOVE else ""
-                if why := await migrations.why_impossible(calls, cluster, failover, target):
-                    found.append(f"{info.name} cannot migrate live: {why}")
+                outlook = await migrations.outlook(calls, cluster, failover, target)
+                warnings += outlook.warnings
+                if outlook.obstacle:
+                    found.append(f"{info.name} cannot migrate live: {outlook.obstacle}")
         if found:
             hint = f"nothing was changed; {COLD_HINT}"
             raise RequestError(Refusal(Code.PREPARE_FAILED, "; ".join(found), hint))
+        return warnings
 
     def _stops_services(self, goal: Goal, args: AnyFailoverArgs, old: FailoverInfo) -> bool:
         if goal.verb is Verb.FAILOVER_RESUME:  # It repeats a move that has failed.

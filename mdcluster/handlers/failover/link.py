@@ -39,6 +39,7 @@ from mdcluster.failover.model.records import (
     json_line,
 )
 from mdcluster.fence.service_locks import lock_path
+from mdcluster.handlers.failover.arrivals import Arrivals
 from mdcluster.handlers.failover.guest_checks import Inspector
 from mdcluster.handlers.failover.launcher import POLL_S, Launcher
 from mdcluster.handlers.failover.pools import Pools
@@ -96,6 +97,7 @@ class AgentLink:
         calls, spec_of = runtime.remote_calls, self._spec_of
         self._pools = Pools(node, calls, runtime.guest_area, self._mailbox, self._on_pools_changed)
         self.guest_checks = Inspector(node, calls, mesh, self._pools, settings, spec_of)
+        self._arrivals = Arrivals(node, calls, settings, spec_of, self._tell_core)
 
     def start(self) -> None:
         runtime, on_stored = self._runtime, self._runtime.on_cluster_stored
@@ -164,6 +166,7 @@ class AgentLink:
             job = job._replace(assignment=Assignment(order.turn, order.duty, order.peer))
         self._jobs[order.group] = job.escalated(order.action)
         self._pools.on_order(order)
+        self._arrivals.on_order(order)
         self.publish()
 
     def _on_pools_changed(self) -> None:
@@ -342,6 +345,7 @@ class AgentLink:
         status = model.ServiceStatus(failover, epoch, run.state, run.detail, run.step, run.fault)
         status = replace(status, guests=statuses_of(run), pool=self._pools.names(run))
         status = replace(status, turn=run.duty.turn, duty_error=clipped(run.duty.error))
+        status = self._arrivals.with_finding(status)
         if run.state is ServiceState.UP and run.duty.step:
             status = replace(status, step=clipped(run.duty.step))
         return replace(status, revision=run.job.revision, change_error=run.change_error)

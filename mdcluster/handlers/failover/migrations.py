@@ -11,14 +11,16 @@ from mdcluster.core.rules.failover.guests import has_guests
 from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.failover.migration import obstacle
 from mdcluster.errors import MdclusterError
+from mdcluster.failover.model.guests import ArrivalOutlook
 from mdcluster.failover.model.questions import Move
-from mdcluster.runtime.calls import FAILOVER_MIGRATION_CHECK, GUESTS_ARRIVAL_CHECK
+from mdcluster.runtime.calls import FAILOVER_MIGRATION_CHECK, GUESTS_ARRIVAL_CHECK, GUESTS_OUTLOOK
 from mdcluster.runtime.remote import RemoteCall, RemoteCalls
 
 log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 60.0
 A = TypeVar("A")
+R = TypeVar("R")
 
 
 def _has_live_guests(failover: Failover) -> bool:
@@ -27,36 +29,41 @@ def _has_live_guests(failover: Failover) -> bool:
     return bool(is_live and has_guests(failover) and failover.mode is Mode.AUTOMATIC)
 
 
-async def why_impossible(
+async def outlook(
     calls: RemoteCalls, cluster: ClusterState, failover: Failover, target: str
-) -> str | None:
-    """Return why the guests could not migrate to `target`, or None if nothing prevents it. With
-    an empty `target`, return a reason only if they could migrate to none of the candidates.
+) -> ArrivalOutlook:
+    """Return why the guests could not migrate to `target`, or else the warnings about that. With an
+    empty `target`, there is an obstacle only if they could migrate to none of the candidates.
 
     A silent node is no obstacle, since a migration that fails stops nothing.
     """
     if failover.migration or not (failover.ownership and _has_live_guests(failover)):
-        return None
+        return ArrivalOutlook()
     if why := obstacle(failover.config.services):
-        return why
+        return ArrivalOutlook(why)
     owner = failover.ownership.owner.node
 
-    async def ask(node: NodeId | None, call: RemoteCall[A, str | None], argument: A) -> str | None:
+    async def ask(node: NodeId | None, call: RemoteCall[A, R], argument: A) -> R | None:
         try:
             return await calls.call(node, call, argument, _TIMEOUT_S) if node else None
         except MdclusterError as error:
             log.warning("cannot check a migration: %s", error)
             return None
 
-    async def problem(peer: Voter) -> str | None:
-        sending, receiving = await asyncio.gather(
+    async def of_peer(peer: Voter) -> ArrivalOutlook:
+        sending, room, arrival = await asyncio.gather(
             ask(owner, FAILOVER_MIGRATION_CHECK, Move(failover.key, peer.name)),
             ask(peer.node, GUESTS_ARRIVAL_CHECK, failover.key),
+            ask(peer.node, GUESTS_OUTLOOK, failover.key),
         )
-        return sending or (receiving and f"on {peer.name}, {receiving}")
+        arrival = arrival or ArrivalOutlook()
+        receiving = room or arrival.obstacle
+        return arrival._replace(obstacle=sending or (receiving and f"on {peer.name}, {receiving}"))
 
     peers = [x for x in cluster.voters if x.node != owner and target in ("", x.name)]
     found = await asyncio.gather(
-        *(problem(x) for x in peers if is_candidate(cluster, failover, x.name))
+        *(of_peer(x) for x in peers if is_candidate(cluster, failover, x.name))
     )
-    return "; ".join(filter(None, dict.fromkeys(found))) if found and all(found) else None
+    if passed := [one for one in found if not one.obstacle]:
+        return max(passed, key=lambda one: len(one.warnings))  # A silent node has none.
+    return ArrivalOutlook("; ".join({x.obstacle: None for x in found if x.obstacle}) or None)

@@ -22,7 +22,14 @@ from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests.blobs import Blobs
 from mdcluster.failover.guests.bundles import decode, encode
 from mdcluster.failover.guests.domain import Domain, GuestError
-from mdcluster.failover.model.records import Mailbox, PoolOrder, Progress, Report, StoredBundle
+from mdcluster.failover.model.records import (
+    ListedGuest,
+    Mailbox,
+    PoolOrder,
+    Progress,
+    Report,
+    StoredBundle,
+)
 from mdcluster.runtime.calls import GUESTS_PROBLEMS
 from mdcluster.runtime.guest_area import AreaLostError, GuestArea, Index, NoRoomError
 from mdcluster.runtime.remote import RemoteCalls
@@ -136,8 +143,12 @@ class Pools:
     def orders(self) -> tuple[PoolOrder, ...]:
         return tuple(pool.order for pool in self._pools.values() if pool.order)
 
-    def listed_guests(self) -> tuple[str, ...]:
-        return tuple(name for failover in self.failovers() for name in guest_names(failover))
+    def listed_guests(self) -> tuple[ListedGuest, ...]:
+        found = list[ListedGuest]()
+        for failover in self.failovers():
+            uuids = {one.domain.name: one.domain.uuid for one in self.definitions(failover.key)}
+            found += (ListedGuest(name, uuids.get(name, "")) for name in guest_names(failover))
+        return (*found,)
 
     def names(self, run: Progress) -> tuple[str, ...] | None:
         """Return the guests for the cluster's state, or None to leave that as it is.
@@ -196,9 +207,9 @@ class Pools:
             tasks.create_task(self._ask_holders(key, pool))
             while True:
                 pool.wake.clear()
-                before = pool.order, pool.is_stored
+                before = pool.order, pool.is_stored, {*(pool.digests or ())}
                 await self._round(key, pool)
-                if (pool.order, pool.is_stored) != before:
+                if (pool.order, pool.is_stored, {*(pool.digests or ())}) != before:
                     self._on_change()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(RETRY_S if pool.failing_since_ms else PERIOD_S):

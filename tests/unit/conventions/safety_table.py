@@ -304,12 +304,17 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
         "A dry run shows the forecast's warnings."),
     "handlers/failover/pools:Pools._note_failure": Fault(
         "It is tried again. A guest's newest files are lost only if its owner dies first."),
+    "handlers/failover/arrivals:Arrivals._check": Harmless(
+        "A migration that then fails leaves one running copy."),
+    "handlers/failover/arrivals:_warnings": Harmless("Clients must connect to the guest again."),
     "handlers/failover/candidates:warnings": Harmless(
         "A start on that host fails, and the failover moves on."),
+    "handlers/failover/commands:FailoverCommands._check_migrations": Relayed(
+        "It passes on the target's warnings."),
     "handlers/failover/commands:FailoverCommands.answer": Relayed(
-        "It passes on the checks' warnings, and the users that a forced move ends.", count=2),
+        "It passes on the checks' warnings, and the users that a forced move ends.", count=3),
     "handlers/failover/commands:FailoverCommands.plan": Relayed(
-        "A dry run shows the checks' warnings.", count=2),
+        "A dry run shows the checks' warnings.", count=3),
     "handlers/failover/configuring:Configurator.check": (
         Relayed("It passes on the warnings about mount points, layers and programs.", count=3),
         Harmless(
@@ -330,7 +335,7 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
         "--accept-risk"),
     "handlers/failover/link:AgentLink.publish": Harmless(
         "Nothing starts or moves until the agent has its instructions."),
-    "handlers/failover/migrations:why_impossible": Harmless(
+    "handlers/failover/migrations:outlook": Harmless(
         "A migration that then fails leaves one running copy."),
     "handlers/failover/queries:HostQueries._nfs_warnings": Relayed("It passes on `lock_warnings`."),
     "handlers/failover/queries:HostQueries.advice": Relayed(

@@ -16,7 +16,7 @@ from mdcluster.control.storage_test import StorageTestOp, StorageTestStep
 from mdcluster.core.model.failover import Layer, LayerKind, Services, Unfitness, Volume
 from mdcluster.core.rules.forecast.facts import NodeFacts
 from mdcluster.failover.model import questions, records
-from mdcluster.failover.model.guests import Draft
+from mdcluster.failover.model.guests import ArrivalOutlook, Draft, GuestRequest
 from mdcluster.failover.model.questions import Move, Question
 from mdcluster.failover.model.records import Mailbox, Spec, Transient, json_line
 from mdcluster.failover.model.stacks import StorageStack
@@ -88,6 +88,8 @@ EXCHANGES = [
     (calls.FAILOVER_MIGRATION_CHECK, Move("r", "b"), "r/b", None, '""'),
     (calls.GUESTS_SAFEGUARDS, None, "", ["x"], '["x"]'),
     (calls.GUESTS_ARRIVAL_CHECK, "r", "r", "no memory", '"no memory"'),
+    (calls.GUESTS_OUTLOOK, "r", "r", ArrivalOutlook(), '{"obstacle": null, "warnings": []}'),
+    (calls.GUESTS_RUNNING_XML, GuestRequest("r", "a b"), "r/a b", "<domain/>", '"<domain/>"'),
 ]
 OLD_CLASSES = {
     Checkup: "control.checkup Checkup",
@@ -173,7 +175,7 @@ def test_the_previous_release_knows_each_name(old_tree):
     names = [call.name for call in declared(calls, RemoteCall)]
     assert len({*names}) == len(names)
     new = {name for name in names if f'"{name}"' not in source}
-    assert new == {"guests_safeguards", "may_assemble"}
+    assert new == {"guests_outlook", "guests_running_xml", "guests_safeguards", "may_assemble"}
 
 
 def test_arguments_and_results_are_sent_as_before(old_python):

@@ -131,6 +131,16 @@ async def test_a_guest_does_not_wait_for_libvirt_to_clean_up_after_it(hosts):
     assert (a.running(), a.progress.duty.error) == ([], "")
 
 
+@pytest.mark.usefixtures("receiver")
+async def test_no_guest_leaves_if_the_last_one_has_begun_a_backup(hosts):
+    a, b = hosts
+    a.switch("db.backup")
+    a.assign(1, Duty.SEND, "b")
+    assert await a.part().is_up()
+    assert "db is busy with a backup" in a.progress.duty.error
+    assert (a.running(), b.running()) == (["db", "web"], [])
+
+
 async def test_a_departure_needs_a_new_line_in_the_log_and_the_end_of_qemu(tmp_path, monkeypatch):
     monkeypatch.setattr(departure, "POLL_S", 0)
     line = "2026-05-04 22:08:47.382+0000: shutting down, reason={}\n".format

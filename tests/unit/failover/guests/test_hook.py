@@ -10,6 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from mdcluster.failover.guests.permits import Permits
+from mdcluster.failover.model.records import ListedGuest
 from tests.support.mock_libvirt import HOOK, guest_uuid
 
 ON_POOL = "/dev/md/pool", "/dev/md/pool1", "/dev/guests/new", "/srv/my images/büro.qcow2"
@@ -129,13 +131,14 @@ def test_an_array_whose_name_looks_like_a_partition_is_still_activated(host):
     assert host.calls[-1] == ["--activate", "--run-after-wait", "/dev/md/pool2"]
 
 
-def test_a_permit_concerns_only_the_guest_with_its_uuid(host):
+def test_a_permit_concerns_only_the_guest_with_its_uuid(host, tmp_path):
+    permits = Permits(tmp_path / "run/failover-1")
     local, first, second = map(guest_uuid, ("local", "first", "second"))
-    host.mark("web.listed", f"{first}\n{second}\n")
+    permits.list_only([ListedGuest("web", first), ListedGuest("web", second)])
     host.mark("web.may-start", first)
     refusals = [host.refusal("prepare", "/dev/sda", "web", x) for x in (local, first, second)]
     assert [bool(one) for one in refusals] == [False, False, True]
-    host.mark("web.listed")  # An older agent gives no UUID.
+    permits.list_only([ListedGuest("web", first), ListedGuest("web")])
     assert host.refusal("prepare", "/dev/sda", "web", local)
 
 

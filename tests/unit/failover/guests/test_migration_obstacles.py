@@ -100,7 +100,8 @@ def test_only_a_network_that_ends_at_its_host_is_named():
 
 def test_the_target_needs_an_inserted_cd_unless_it_is_optional(host):
     def obstacle(policy=""):
-        return obstacles.of_arrival(host.files, [running(cd("/seed.iso", policy))], ON_R)
+        domains = [running(cd("/seed.iso", policy))]
+        return obstacles.summary(obstacles.of_arrival(host.files, domains, ON_R))
 
     assert obstacle().endswith("is missing; copy it, or run virsh change-media web sda --eject")
     assert obstacle("startupPolicy='optional'") is None
