@@ -12,6 +12,7 @@ area* of the failover's first array, and the guests that have one are the failov
   `packing.py` and `running_devices.py` make their bundles, and `bundles.py` defines the format.
   `receipts.py` recognises the files of an earlier run. The daemon reads and writes the area
   (`handlers/failover/pools.py`), and exchanges the bundles with the agent through `blobs.py`.
+* With LUKS, `sealing.py` encrypts the bundles, and `sealing_keys.py` keeps their key.
 * The agent also carries out a live migration (`duties.py`). `obstacles.py` finds the reasons
   against one, with `migratable.py` for the guests' devices and `cpus.py` for the hosts' CPUs.
   `sending.py` moves one guest, and `departure.py` notices when that guest has left.
