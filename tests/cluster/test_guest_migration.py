@@ -16,7 +16,7 @@ from mdcluster.failover.model.records import Mailbox
 from tests.cluster.support.commands import mdcadm, refusal
 from tests.cluster.support.guests import DISKS, Hypervisors, stored
 from tests.support import mock_libvirt
-from tests.support.mock_libvirt import guest_xml
+from tests.support.mock_libvirt import guest_uuid, guest_xml
 
 pytestmark = pytest.mark.cluster
 
@@ -109,6 +109,33 @@ def test_a_cd_that_the_target_lacks_keeps_all_guests_in_place(cluster):
         os.kill(agent, signal.SIGCONT)
     assert "stays on a" in (text := command.result()) and "on b, db needs /seed.iso" in text
     assert cluster.running() == {"web": "a", "db": "a"}
+
+
+@pytest.mark.soak
+def test_guests_with_awkward_names_migrate_once_no_local_guest_has_their_name(tmp_path):
+    names = "101", '-büro, "Bob\'s" (old)'
+    with Hypervisors(tmp_path) as cluster:
+        cluster.start_all()
+        a, b, _ = cluster.libvirt.values()
+        for name, plain in zip(names, ("web", "db"), strict=True):
+            a.virsh("undefine", plain, "--nvram")
+            a.define(guest_xml(name, DISKS[plain]))
+        options = (f"--guest={name.replace(',', ',,')}" for name in names)
+        cluster.command("--failover", "r", *options, "--prefer=a,b")
+        cluster.until_write_on("a", *names)
+
+        b.share_disk("/dev/sda", tmp_path / "local")
+        b.define(guest_xml("101", "/dev/sda").replace(guest_uuid("101"), local := guest_uuid("x")))
+        start = "start", local, "--paused"  # Its writes would go into its namesake's log.
+        cluster.until(lambda: not b.virsh(*start, check=False).returncode, "the hook passes it")
+        text = refusal(cluster, "c", "--failover-move", "r", "b")
+        assert "on b, another guest is also called 101" in text
+        b.virsh("destroy", local)
+        b.virsh("undefine", local, "--nvram")
+
+        cluster.command("--failover-move", "r", "b")
+        cluster.until_write_on("b", *names)
+        assert not any(mock_libvirt.write_violation(cluster.logs_dir, x) for x in names)
 
 
 def test_a_failed_migration_leaves_the_guests_running_until_they_are_reunited(cluster):

@@ -25,6 +25,7 @@ from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.processes import find_qemu
 from mdcluster.failover.model.guests import ArrivalOutlook, GuestRequest
 from mdcluster.failover.model.records import Spec
+from mdcluster.handlers.failover.guest_checks import Inspector
 from mdcluster.runtime.calls import GUESTS_OUTLOOK, GUESTS_RUNNING_XML
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.scheduling.tasks import start_job
@@ -50,10 +51,11 @@ class Arrivals:
         calls: RemoteCalls,
         settings: Callable[[], Settings],
         spec_of: Callable[[Services], Spec],
+        inspector: Inspector,
         on_checked: Callable[[], None],
     ) -> None:
         self._node, self._calls, self._settings = node, calls, settings
-        self._spec_of, self._on_checked = spec_of, on_checked
+        self._spec_of, self._inspector, self._on_checked = spec_of, inspector, on_checked
         self._workers = Workers()
         self._receptions: dict[str, _Reception] = {}  # by the failover's key
         calls.serve(GUESTS_RUNNING_XML, self._on_running_xml)
@@ -106,7 +108,8 @@ class Arrivals:
 
         def examine() -> ArrivalOutlook:
             domains = [parse_domain(one) for one in texts if one]
-            found = obstacles.of_arrival(files, domains, spec)
+            namesakes = self._inspector.namesakes(failover.key, domains, is_holder=False)
+            found = *(one.text for one in namesakes), *obstacles.of_arrival(files, domains, spec)
             return ArrivalOutlook(obstacles.summary(found), (*_warnings(domains),))
 
         return await self._in_thread(key, examine)

@@ -189,7 +189,7 @@ class Inspector:
         others = [self._spec_of(one.config.services) for one in failovers if one.key != key]
 
         def of_files() -> Iterator[Problem]:
-            yield from self._namesakes(key, domains, is_holder=is_holder)
+            yield from self.namesakes(key, domains, is_holder=is_holder)
             for domain in domains:
                 for other in others:
                     yield from checks.straddling_problems(files, domain, spec, other, names)
@@ -209,7 +209,7 @@ class Inspector:
             found.append(Blocker(f"the guests would not fit: {lack}; {cure}"))
         return found
 
-    def _namesakes(
+    def namesakes(
         self, key: ArrayId, domains: Collection[Domain], *, is_holder: bool
     ) -> Iterator[Blocker]:
         """Yield a problem for each guest of this host that would be in the way of one of `domains`.

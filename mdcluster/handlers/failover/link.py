@@ -97,7 +97,9 @@ class AgentLink:
         calls, spec_of = runtime.remote_calls, self._spec_of
         self._pools = Pools(node, calls, runtime.guest_area, self._mailbox, self._on_pools_changed)
         self.guest_checks = Inspector(node, calls, mesh, self._pools, settings, spec_of)
-        self._arrivals = Arrivals(node, calls, settings, spec_of, self._tell_core)
+        self._arrivals = Arrivals(
+            node, calls, settings, spec_of, self.guest_checks, self._tell_core
+        )
 
     def start(self) -> None:
         runtime, on_stored = self._runtime, self._runtime.on_cluster_stored
