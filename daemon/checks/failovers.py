@@ -10,11 +10,19 @@ from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.rules.failover import nesting
+from mdcluster.core.rules.failover.guests import guest_names
 from mdcluster.core.rules.failover.lifecycle import nesting_refusal
+from mdcluster.failover.guests.bundles import encode
 from mdcluster.failover.guests.domain import GuestError, parse_domain
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.locations import array_of
 from mdcluster.failover.guests.safeguards import HOOK
+from mdcluster.failover.guests.sealing import sealing_problems
+from mdcluster.failover.guests.sets import StoredSets
+from mdcluster.failover.model.records import MAPPER, Spec, VolumeSpec
+from mdcluster.members.guest_area import region_of
+from mdcluster.metadata.guest_area import Directory, plan_changes
+from mdcluster.metadata.superblock import BLOCK
 
 
 def nested_mounts(cluster: ClusterState | None, states: Iterable[ArrayState]) -> Iterator[Finding]:
@@ -35,19 +43,25 @@ def nested_mounts(cluster: ClusterState | None, states: Iterable[ArrayState]) ->
 
 
 def unlisted_guests(
-    cluster: ClusterState | None, states: Iterable[ArrayState], root: Path
+    cluster: ClusterState | None,
+    states: Iterable[ArrayState],
+    root: Path,
+    *,
+    has_start_program: bool,
 ) -> Iterator[Finding]:
     """Yield each guest that a failover may start by a unit or a program, instead of by `--guest`.
 
     That works only until the installation brings libvirt's hook, and the next takeover would fail.
+    A failover that runs nothing but guests takes in any further guest that starts on its arrays.
     """
     if cluster is None or os.access(root / HOOK, os.X_OK):
         return
     names = {state.uuid: state.name for state in states}
-    listed = {guest for one in cluster.failovers for guest in one.config.services.guests}
+    listed = {guest for one in cluster.failovers for guest in guest_names(one)}
     failover_of = {
         names.get(array): names.get(one.key, one.key)
         for one in cluster.failovers
+        if has_start_program or one.config.services.units or not one.config.services.runs_guests
         for array in one.config.services.arrays
     }
     for guest, source in sorted(set(_guest_disks(LibvirtFiles(root)))):
@@ -59,6 +73,36 @@ def unlisted_guests(
                 f"of {failover} has its disk {source} but does not name it; run mdcadm --failover "
                 f"{failover} with --guest for each of its guests, in place of a unit that starts "
                 f"them, or run virsh undefine {shlex.quote(guest)} if it is unused",
+            )
+
+
+def unstorable_guests(
+    cluster: ClusterState | None, states: Iterable[ArrayState], state_dir: Path
+) -> Iterator[Finding]:
+    """Yield why the guests that release 0.9 has stored could not move into the guest area."""
+    arrays = {state.uuid: state for state in states}
+    for failover in cluster.failovers if cluster else ():
+        if not failover.definitions or (state := arrays.get(failover.key)) is None:
+            continue
+        stored = StoredSets(state_dir, failover.key).newest(guest_names(failover))
+        blobs = {one.domain.uuid: encode(one) for _, one in stored.values()}
+        services = failover.config.services
+        mapped = (VolumeSpec(MAPPER + one.name, one.mount_point) for one in services.mapped)
+        spec, domains = (
+            Spec((*mapped,), layers=services.layers),
+            (x.domain for _, x in stored.values()),
+        )
+        texts = (f"the failover of {state.name}: {x.text}" for x in sealing_problems(spec, domains))
+        yield from errors(Topic.HOST, *texts)
+        block_count = region_of(state).block_count
+        if plan_changes(Directory(), blobs, block_count, 1).without_room:
+            needed_kib = sum(-(-len(blob) // BLOCK) for blob in blobs.values()) * BLOCK // 1024
+            yield from errors(
+                Topic.HOST,
+                f"the guests of the failover of {state.name} need {needed_kib} KiB on its members, "
+                f"which have {block_count * BLOCK // 1024} KiB before their data; move some guests "
+                "to another failover, or set the failover up again with a first array that was "
+                "created with a larger --data-offset",
             )
 
 

@@ -1,12 +1,23 @@
 """Stored failovers that must stop an upgrade."""
 
+import random
 from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.model.failover import Failover, FailoverConfig, Services, Volume
-from mdcluster.daemon.checks.failovers import nested_mounts, unlisted_guests
+from mdcluster.core.model.failover import (
+    Failover,
+    FailoverConfig,
+    Layer,
+    LayerKind,
+    Services,
+    Volume,
+)
+from mdcluster.daemon.checks.failovers import nested_mounts, unlisted_guests, unstorable_guests
+from mdcluster.failover.guests.bundles import Bundle
 from mdcluster.failover.guests.safeguards import HOOK
+from mdcluster.failover.guests.sets import Stamp, Stamped, StoredSets
+from mdcluster.members.guest_area import region_of
 from tests.support.largest_array import uuid
 from tests.support.mock_libvirt import guest_xml
 from tests.unit.requests import kit
@@ -47,11 +58,60 @@ def test_separate_candidates_are_the_cure():
 )
 def test_a_guest_that_the_new_hook_would_refuse(tmp_path, disk, guests, has_hook, is_danger):
     files = {"etc/libvirt/qemu/web.xml": guest_xml("web", disk)} | ({HOOK: ""} if has_hook else {})
-    for name, text in files.items():
-        (tmp_path / name).parent.mkdir(parents=True)
-        (tmp_path / name).write_text(text)
-        (tmp_path / name).chmod(0o700)
-    services = Services((Volume(OUTER.uuid, ""),), units=("web.service",), guests=guests)
-    cluster = replace(kit.CLUSTER, failovers=(Failover(FailoverConfig(services)),))
-    found = [one.text for one in unlisted_guests(cluster, (OUTER, INNER), tmp_path)]
+    found = hook_dangers(tmp_path, files, units=("web.service",), guests=guests)
     assert ["mdcadm --failover outer with --guest" in text for text in found] == [True] * is_danger
+
+
+@pytest.mark.parametrize(
+    ("guests", "units", "has_program", "is_danger"),
+    [
+        (("db",), (), False, False),
+        (("db",), ("web.service",), False, True),
+        (("db",), (), True, True),
+        ((), (), False, True),
+    ],
+)
+def test_only_a_failover_of_nothing_but_guests_takes_in_an_unlisted_one(
+    tmp_path, guests, units, has_program, is_danger
+):
+    files = {"etc/libvirt/qemu/web.xml": guest_xml("web", "/dev/md/outer")}
+    found = hook_dangers(tmp_path, files, has_program=has_program, units=units, guests=guests)
+    assert len(found) == is_danger
+
+
+def hook_dangers(root, files, *, has_program=False, **services):
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True)
+        (root / name).write_text(text)
+        (root / name).chmod(0o700)
+    failover = Failover(FailoverConfig(Services((Volume(OUTER.uuid, ""),), **services)))
+    cluster = replace(kit.CLUSTER, failovers=(failover,))
+    found = unlisted_guests(cluster, (OUTER, INNER), root, has_start_program=has_program)
+    return [one.text for one in found]
+
+
+@pytest.mark.parametrize(("room_blocks", "is_danger"), [(0, True), (25, True), (26, False)])
+def test_stored_guests_that_exceed_the_guest_area(tmp_path, room_blocks, is_danger):
+    variables = random.Random(1).randbytes(50_000)
+    bundles = {x: Bundle("", guest_xml(x, "/dev/md/outer"), "", variables) for x in ("db", "web")}
+    digest = StoredSets(tmp_path, OUTER.uuid).put(
+        {name: Stamped(Stamp(), bundle) for name, bundle in bundles.items()}
+    )
+    end_sectors = region_of(OUTER).block_offset_bytes(room_blocks) // 512
+    members = tuple(replace(one, data_offset_sectors=end_sectors) for one in OUTER.members)
+    services = Services((Volume(OUTER.uuid, ""),), guests=tuple(bundles))
+    failover = Failover(FailoverConfig(services), definitions=digest)
+    cluster = replace(kit.CLUSTER, failovers=(failover,))
+    found = unstorable_guests(cluster, [replace(OUTER, members=members)], tmp_path)
+    text = f"need 104 KiB on its members, which have {room_blocks * 4} KiB"
+    assert [text in one.text for one in found] == [True] * is_danger
+
+
+def test_stored_secrets_whose_key_would_have_no_place_on_luks(tmp_path):
+    bundle = Bundle("", guest_xml("web", "/dev/mapper/secret"))
+    digest = StoredSets(tmp_path, OUTER.uuid).put({"web": Stamped(Stamp(), bundle)})
+    layers = (Layer(LayerKind.LUKS, "secret"),)
+    services = Services((Volume(OUTER.uuid, ""),), layers=layers, guests=("web",))
+    failover = Failover(FailoverConfig(services), definitions=digest)
+    found = unstorable_guests(replace(kit.CLUSTER, failovers=(failover,)), [OUTER], tmp_path)
+    assert any("needs a volume group or a mount on LUKS" in one.text for one in found)
