@@ -119,7 +119,9 @@ class Guests(ServicePart):
             if order := await self._pool.follow():
                 await self._pool.remove_leftovers(self._virsh, order)
             may_start = order is not None and order.turn == assignment.turn
-            if not (may_start or any(one.is_home for one in self._known.values())):
+            # The notes that an agent of release 0.9 has left show no guest as at home.
+            notes = self._known.values()
+            if not (may_start or any(one.is_home or one.state in _WITH_QEMU for one in notes)):
                 return self._without_area()
             if not self._is_alone:
                 return await self._share(assignment)

@@ -205,6 +205,15 @@ class ListedGuest(NamedTuple):
     uuid: str = ""  # empty while it is unknown
 
 
+class GuestOrder(NamedTuple):
+    """What an agent of release 0.9 needs in place of a `PoolOrder`."""
+
+    group: str
+    epoch: int
+    definitions: str  # the digest of the set from which the guests start
+    off: tuple[str, ...] = ()
+
+
 class Plan(NamedTuple):
     """The file in which the daemon tells the agent what to run, and with which settings."""
 
@@ -215,6 +224,7 @@ class Plan(NamedTuple):
     pools: tuple[PoolOrder, ...] = ()
     guests: tuple[ListedGuest, ...] = ()  # those of the failovers that may come to this host
     array_names: tuple[str, ...] = ()  # all of the cluster's, while a failover here has guests
+    guest_orders: tuple[GuestOrder, ...] = ()
 
 
 class Change(NamedTuple):

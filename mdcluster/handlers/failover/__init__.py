@@ -13,8 +13,9 @@ asks whether the guests can migrate live. `arrivals.py` has the target's answer.
 
 On each node, `link.py` passes the core's orders and these questions to the agent (`failover/`), and
 its reports back. `launcher.py` starts the agent, and `replacement.py` replaces it after an upgrade.
-`queries.py` has the checks that the daemon runs itself. `bundle_exchange.py` copies the guests'
-definitions between the nodes.
+`queries.py` has the checks that the daemon runs itself. `pools.py` keeps the guests' bundles in the
+guest area. Until that has the guests of a failover from release 0.9, `set_migration.py` stands in
+for it, and `set_exchange.py` copies the bundles between the nodes as that release does.
 
 `requests/failover.py` builds the changes, and `status/failover/` describes the result. mdcadm's
 side is in `tools/cli/failover.py` and `tools/commands/failover.py`.

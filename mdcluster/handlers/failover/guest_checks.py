@@ -132,6 +132,7 @@ class Inspector:
                 found += [Hazard(x.text) for x in await self._problems(services, others, host)]
         except MdclusterError as error:
             found = [Blocker(str(error))]
+        found += map(Hazard, self._pools.hazards(failover))
         return [*map(Blocker, self._pools.problems(failover)), *found]
 
     async def _on_problems(self, _: NodeId, key: str) -> list[str]:

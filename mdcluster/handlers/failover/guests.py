@@ -39,6 +39,13 @@ async def prepare(
             return "", []
         cause = "the list of guests cannot change until every node is upgraded"
         raise RequestError(Refusal(Code.CONFLICT, cause, "see mdcadm --cluster"))
+    if (
+        failover
+        and failover.definitions
+        and failover.config.services.guests != config.services.guests
+    ):
+        cause = "the list of guests cannot change until the failover has run once since the upgrade"
+        raise RequestError(Refusal(Code.CONFLICT, cause, "start it, and see mdcadm --doctor"))
     # The check of a candidate that has never connected is reported with the other services.
     voters = [voter for voter in candidates_of(view.cluster, config) if voter.node]
     if args.guests or args.libvirt:

@@ -45,6 +45,7 @@ from mdcluster.handlers.failover.launcher import POLL_S, Launcher
 from mdcluster.handlers.failover.pools import Pools
 from mdcluster.handlers.failover.queries import HostQueries
 from mdcluster.handlers.failover.replacement import Replacer
+from mdcluster.handlers.failover.set_exchange import SetExchange
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.runtime.calls import (
     FAILOVER_ADDRESS_CHECK,
@@ -95,7 +96,9 @@ class AgentLink:
         self._agent_error = self._lease_error = ""
         self.queries = HostQueries(self._setup, self._candidacies, self._transient)
         calls, spec_of = runtime.remote_calls, self._spec_of
-        self._pools = Pools(node, calls, runtime.guest_area, self._mailbox, self._on_pools_changed)
+        mailbox, on_change = self._mailbox, self._on_pools_changed
+        self._sets = SetExchange(node, runtime, mesh, mailbox, settings, on_change)
+        self._pools = Pools(node, calls, runtime.guest_area, self._sets, mailbox, on_change)
         self.guest_checks = Inspector(node, calls, mesh, self._pools, settings, spec_of)
         self._arrivals = Arrivals(
             node, calls, settings, spec_of, self.guest_checks, self._tell_core
@@ -121,12 +124,14 @@ class AgentLink:
         runtime.route(ControlServices, self._on_order)
         runtime.route(AllowServices, self._on_lease)
         runtime.route(RebootHost, self._on_reboot)
+        self._sets.start_if_needed()
         self.publish()
         self._tell_core()
         self._task = start_monitor("failover agent link", self._stay_connected)
 
     async def close(self) -> None:
         self._pools.close()
+        self._sets.close()
         self._task.cancel()
         await asyncio.wait([self._task])
         if all(run.state is ServiceState.DOWN for run in self._report.runs):
@@ -220,6 +225,7 @@ class AgentLink:
             self._setup(), self._candidacies(), (*self._jobs.values(),), self._reboot_reason
         )
         plan = plan._replace(pools=self._pools.orders(), guests=self._pools.listed_guests())
+        plan = plan._replace(guest_orders=(*self._sets.guest_orders(plan.pools),))
         if plan.pools:
             plan = plan._replace(array_names=self.guest_checks.array_names)
         has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
@@ -346,6 +352,7 @@ class AgentLink:
         failover, epoch = ArrayId(run.job.group), run.job.epoch
         status = model.ServiceStatus(failover, epoch, run.state, run.detail, run.step, run.fault)
         status = replace(status, guests=statuses_of(run), pool=self._pools.names(run))
+        status = replace(status, definitions=self._sets.definitions(failover))
         status = replace(status, turn=run.duty.turn, duty_error=clipped(run.duty.error))
         status = self._arrivals.with_finding(status)
         if run.state is ServiceState.UP and run.duty.step:

@@ -30,6 +30,7 @@ from mdcluster.failover.model.records import (
     Report,
     StoredBundle,
 )
+from mdcluster.handlers.failover.set_migration import SetMigration
 from mdcluster.runtime.calls import GUESTS_PROBLEMS
 from mdcluster.runtime.guest_area import AreaLostError, GuestArea, Index, NoRoomError
 from mdcluster.runtime.remote import RemoteCalls
@@ -39,6 +40,8 @@ from mdcluster.scheduling.tasks import start_monitor
 log = logging.getLogger("mdcluster.daemon")
 
 PERIOD_S: Final = 2.0
+SETS_PERIOD_S: Final = 0.5
+"""The sets are polled more often, since a takeover uses whatever the last poll has fetched."""
 RETRY_S: Final = 0.25
 CALL_S: Final = 10.0
 PATIENCE_MS: Final = 5000
@@ -76,11 +79,13 @@ class Pools:
         node: Node,
         calls: RemoteCalls,
         area: GuestArea,
+        sets: SetMigration,
         mailbox: Mailbox,
         on_change: Callable[[], None],
     ) -> None:
         self._node, self._calls, self._area, self._on_change = node, calls, area, on_change
         self._blobs, self._report = Blobs(mailbox.directory), mailbox.report()
+        self._sets = sets
         self._pools: dict[ArrayId, _Pool] = {}
 
     def close(self) -> None:
@@ -108,6 +113,13 @@ class Pools:
     @property
     def _me(self) -> NodeId:
         return self._node.env.me.node
+
+    def _has_sets(self, key: ArrayId) -> bool:
+        failover = failover_of(self._node.stable_state.cluster, key)
+        return failover is not None and bool(failover.definitions)
+
+    def _area_of(self, key: ArrayId) -> GuestArea | SetMigration:
+        return self._sets if self._has_sets(key) else self._area
 
     # --- for the agent, the core and the checks ------------------------------------------------
 
@@ -159,6 +171,8 @@ class Pools:
         pool = self._pools.get(ArrayId(run.job.group))
         if not (failover and pool and pool.order and pool.order.epoch == run.job.epoch):
             return None
+        if failover.definitions and not self._sets.is_copied(failover.key):
+            return None
         return run.pool if pool.is_stored or failover.pool is not None else None
 
     def definitions(self, key: ArrayId) -> list[Definition]:
@@ -176,16 +190,22 @@ class Pools:
             return (*self.holders_problems(failover.key), *pool.holders_problems)
         if failover.importer not in ("", self._node.config.name):
             return (_not_imported(failover), *pool.holders_problems)
-        return (*self._area_problems(pool), *pool.holders_problems)
+        return (*self._area_problems(failover.key), *pool.holders_problems)
 
     def holders_problems(self, key: ArrayId) -> tuple[str, ...]:
         """Return why the area lacks the newest bundle of a guest that is at home here."""
-        pool, run = self._pools.get(key, _Pool()), _run_in(self._report, key)
-        return (*self._area_problems(pool), *(run.pool_problems if run else ()))
+        run = _run_in(self._report, key)
+        return (*self._area_problems(key), *(run.pool_problems if run else ()))
 
-    def _area_problems(self, pool: _Pool) -> Iterator[str]:
-        if pool.error:
+    def hazards(self, failover: Failover) -> tuple[str, ...]:
+        return (*self._sets.hazards(failover.key),) if failover.definitions else ()
+
+    def _area_problems(self, key: ArrayId) -> Iterator[str]:
+        if (pool := self._pools.get(key, _Pool())).error:
             yield pool.error
+        failover = failover_of(self._node.stable_state.cluster, key)
+        if failover and failover.definitions:
+            yield from self._sets.problems(failover)
         for uuid, digest in (pool.digests or {}).items():
             if not digest:
                 yield f"the definition of the guest with UUID {uuid} is damaged on the array"
@@ -207,13 +227,17 @@ class Pools:
             tasks.create_task(self._ask_holders(key, pool))
             while True:
                 pool.wake.clear()
-                before = pool.order, pool.is_stored, {*(pool.digests or ())}
+                before = self._summary(key, pool)
                 await self._round(key, pool)
-                if (pool.order, pool.is_stored, {*(pool.digests or ())}) != before:
+                if self._summary(key, pool) != before:
                     self._on_change()
+                period_s = SETS_PERIOD_S if self._has_sets(key) else PERIOD_S
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(RETRY_S if pool.failing_since_ms else PERIOD_S):
+                    async with asyncio.timeout(RETRY_S if pool.failing_since_ms else period_s):
                         await pool.wake.wait()
+
+    def _summary(self, key: ArrayId, pool: _Pool) -> object:
+        return pool.order, pool.is_stored, {*(pool.digests or ())}, self._sets.is_copied(key)
 
     async def _round(self, key: ArrayId, pool: _Pool) -> None:
         if (failover := failover_of(self._node.stable_state.cluster, key)) is None:
@@ -240,7 +264,7 @@ class Pools:
     async def _index(self, key: ArrayId, *, may_be_lost: bool) -> Index:
         """An area that has lost its list counts as empty only where all guests are at hand."""
         try:
-            return await self._area.index(key)
+            return await self._area_of(key).index(key)
         except AreaLostError:
             if not may_be_lost:
                 raise
@@ -254,7 +278,8 @@ class Pools:
             log.warning("%s", text)
         pool.error = clipped(text)
         if order and not (pool.order and pool.order[1:3] == (order.epoch, order.turn)):
-            pool.order = PoolOrder(order.group, order.epoch, order.turn, error=pool.error)
+            head, is_fixed = (order.group, order.epoch, order.turn), self._has_sets(order.group)
+            pool.order = PoolOrder(*head, is_fixed=is_fixed, error=pool.error)
 
     async def _load(self, key: ArrayId, pool: _Pool, index: Index, *, is_holder: bool) -> None:
         digests, definitions = dict.fromkeys(index.digests, ""), {}
@@ -271,9 +296,9 @@ class Pools:
     ) -> Definition | None:
         """Return None if this one bundle is damaged, which must not keep the other guests down."""
         try:
-            bundle = decode(data := await self._area.read(key, uuid, digest), uuid)
+            bundle = decode(data := await self._area_of(key).read(key, uuid, digest), uuid)
         except MdclusterError:
-            if (await self._area.index(key)).digests.get(uuid) != digest:
+            if (await self._area_of(key).index(key)).digests.get(uuid) != digest:
                 raise GuestError("they keep changing") from None
             return None
         if is_holder:
@@ -292,6 +317,7 @@ class Pools:
                 order.guests,
                 order.off,
                 is_import,
+                is_fixed=bool(failover.definitions),
                 error="" if is_import or not failover.importer else _not_imported(failover),
             ),
         )
@@ -329,7 +355,7 @@ class Pools:
     ) -> None:
         """Store a stub for a bundle that has no room, so that no other host starts its guest."""
         try:
-            await self._area.write(key, changes)
+            await self._area_of(key).write(key, changes)
         except NoRoomError as error:
             failed = {uuid: data for uuid in error.guests if (data := changes.get(uuid))}
             await self._area.write(key, {x: encode(decode(y, x).stub()) for x, y in failed.items()})

@@ -10,18 +10,28 @@ import subprocess
 import pytest
 
 from mdcluster.control.checkup import Checkup, Diagnostics, Finding, MemberPaths, Setting
+from mdcluster.control.json_records import to_json
 from mdcluster.control.member_io import MemberCounters, NodeCounters
 from mdcluster.control.monitors import Coverage, Delivery, MonitorReport, NodeMonitors
 from mdcluster.control.storage_test import StorageTestOp, StorageTestStep
 from mdcluster.core.model.failover import Layer, LayerKind, Services, Unfitness, Volume
 from mdcluster.core.rules.forecast.facts import NodeFacts
 from mdcluster.failover.model import questions, records
-from mdcluster.failover.model.guests import ArrivalOutlook, Draft, GuestRequest
+from mdcluster.failover.model.guests import ArrivalOutlook, Draft, GuestRequest, PreparedGuests
 from mdcluster.failover.model.questions import Move, Question
 from mdcluster.failover.model.records import Mailbox, Spec, Transient, json_line
 from mdcluster.failover.model.stacks import StorageStack
+from mdcluster.handlers.failover import set_exchange
+from mdcluster.handlers.failover.set_exchange import (
+    BundleRequest,
+    Offer,
+    OfferedBundle,
+    OfferedSet,
+    OfferRequest,
+)
 from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime import calls
+from mdcluster.runtime.calls import ChangesPart, WriteRequest
 from mdcluster.runtime.remote import CallReply, CallRequest, RemoteCall, RemoteCalls
 from tests import released
 from tests.support.failover_rig import until
@@ -37,6 +47,8 @@ CHECKUP = Checkup(
 MONITORS = NodeMonitors(
     "a", (MonitorReport("m", "", 9, (Coverage("mail", 2, 1, "", (Delivery("k", 1),)),)),)
 )
+DRAFT_TEXT = json.dumps(to_json(DRAFT))
+OFFER = Offer((OfferedSet("d", (OfferedBundle("web", 1, 2),)),), ("x",))
 IN_OLD_CODE = object()
 """Stands for the JSON of a record, which the previous release must write in the same way."""
 
@@ -67,7 +79,6 @@ EXCHANGES = [
     (calls.MARK_MEMBER, MarkRequest("r", "m"), "r m", None, "null"),
     (calls.MEMBER_ERROR, "m", "m", "gone", '"gone"'),
     (calls.MEMBER_ERROR, "m", "m", None, '""'),
-    (calls.MAY_ASSEMBLE, "r", "r", True, "true"),
     (calls.FORECAST_FACTS, 10, "10", NodeFacts(5, unfit=(Unfitness("r", "x"),)), IN_OLD_CODE),
     (calls.FORECAST_FACTS, 0, "0", None, "null"),
     (calls.FORECAST_FACTS_CHANGED, None, "", None, "null"),
@@ -86,8 +97,36 @@ EXCHANGES = [
     ),
     (calls.FAILOVER_USERS, "r", "r", ["sh"], '["sh"]'),
     (calls.FAILOVER_MIGRATION_CHECK, Move("r", "b"), "r/b", None, '""'),
-    (calls.GUESTS_SAFEGUARDS, None, "", ["x"], '["x"]'),
     (calls.GUESTS_ARRIVAL_CHECK, "r", "r", "no memory", '"no memory"'),
+    (set_exchange.GUESTS_OFFER, OfferRequest("r", "", "d.7"), "r//d.7", OFFER, IN_OLD_CODE),
+    (set_exchange.GUESTS_OFFER, OfferRequest("r", "d", "."), "r/d/.", Offer(), IN_OLD_CODE),
+    (
+        set_exchange.GUESTS_BUNDLE,
+        BundleRequest("r", "d", "web"),
+        "r/d/web",
+        "x" * 70_000,
+        f'"{"x" * 70_000}"',
+    ),
+    (set_exchange.GUESTS_PACK, "t", "t", "d", '"d"'),
+    (set_exchange.GUESTS_CHECK, "t", "t", "", '""'),
+]
+# Their callers tolerate a refusal, or use them only at this release's feature level.
+NEW_EXCHANGES = [
+    (calls.MAY_ASSEMBLE, "r", "r", True, "true"),
+    (calls.GUESTS_SAFEGUARDS, None, "", ["x"], '["x"]'),
+    (calls.GUESTS_PREPARE, DRAFT, DRAFT_TEXT, PreparedGuests(((),)), '{"problems": [[]]}'),
+    (calls.GUESTS_DRAFT, "t", "t", DRAFT, DRAFT_TEXT),
+    (calls.GUESTS_NEW, "t", "t", ["<domain/>"], '["<domain/>"]'),
+    (calls.GUESTS_CHECK, "t", "t", ["x"], '["x"]'),
+    (calls.GUESTS_PROBLEMS, "r", "r", ["x"], '["x"]'),
+    (
+        calls.GUEST_AREA_WRITE,
+        WriteRequest("r", "t", 9),
+        '{"array": "r", "token": "t", "size_bytes": 9}',
+        [],
+        "[]",
+    ),
+    (calls.GUEST_AREA_CHANGES, ChangesPart("t", 0), '{"token": "t", "offset_bytes": 0}', "", '""'),
     (calls.GUESTS_OUTLOOK, "r", "r", ArrivalOutlook(), '{"obstacle": null, "warnings": []}'),
     (calls.GUESTS_RUNNING_XML, GuestRequest("r", "a b"), "r/a b", "<domain/>", '"<domain/>"'),
 ]
@@ -98,6 +137,7 @@ OLD_CLASSES = {
     NodeMonitors: "control._monitors NodeMonitors",
     NodeFacts: "core.rules._forecast.facts NodeFacts",
     StorageStack: "requests._failover.stacks Stack",
+    Offer: "daemon._guests.copies Offer",
 }
 NEW_FACTS = ', "has_programs": null'
 """The previous release ignores unknown keys in a node's facts."""
@@ -113,7 +153,8 @@ for line in sys.stdin:
 SPEC = Spec((records.VolumeSpec("r"),))
 SPEC_TEXT = (
     '{"volumes": [{"array": "r", "mount_point": "", "mount_options": ""}], "address": "", '
-    '"interface": "", "units": [], "layers": [], "more_addresses": [], "guests": []}'
+    '"interface": "", "units": [], "layers": [], "more_addresses": [], "guests": [], '
+    '"libvirt": false}'
 )
 # The answers are those of an agent without failovers. None stands for this host's problems.
 QUESTIONS = [
@@ -140,6 +181,10 @@ def declared(module, kind):
     return {one for one in vars(module).values() if isinstance(one, kind)}
 
 
+def all_calls():
+    return declared(calls, RemoteCall) | declared(set_exchange, RemoteCall)
+
+
 async def exchange(call, argument, result):
     """Make the call, and return the argument's text and the result's JSON as they were sent."""
     sent = {}
@@ -164,23 +209,22 @@ async def exchange(call, argument, result):
 
 
 def test_each_call_and_question_has_a_row():
-    assert {row[0] for row in EXCHANGES} == declared(calls, RemoteCall)
+    assert {row[0] for row in EXCHANGES + NEW_EXCHANGES} == all_calls()
     assert {row[0] for row in QUESTIONS} == declared(questions, Question)
 
 
 @pytest.mark.usefixtures("old_python")
 def test_the_previous_release_knows_each_name(old_tree):
-    """The exceptions are new, and their callers tolerate a refusal."""
     source = "".join(path.read_text() for path in old_tree.rglob("*.py"))
-    names = [call.name for call in declared(calls, RemoteCall)]
+    names = [call.name for call in all_calls()]
     assert len({*names}) == len(names)
     new = {name for name in names if f'"{name}"' not in source}
-    assert new == {"guests_outlook", "guests_running_xml", "guests_safeguards", "may_assemble"}
+    assert new == {row[0].name for row in NEW_EXCHANGES}
 
 
 def test_arguments_and_results_are_sent_as_before(old_python):
     of_records = []
-    for call, argument, text, result, reply in EXCHANGES:
+    for call, argument, text, result, reply in EXCHANGES + NEW_EXCHANGES:
         sent = asyncio.run(exchange(call, argument, result))
         for value, expected, actual in zip((argument, result), (text, reply), sent, strict=True):
             if expected is IN_OLD_CODE:
