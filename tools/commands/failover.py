@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from mdcluster.control.checkup import Checkup, Topic
 from mdcluster.control.client import RefusedError
-from mdcluster.control.failover import FailoverInfo, state_text
+from mdcluster.control.failover import FailoverInfo, guest_text, state_text, troubled_guests
 from mdcluster.control.json_records import from_json
 from mdcluster.control.protocol import Reply
 from mdcluster.control.verbs import CheckupArgs, FailoverMoveArgs, Verb
@@ -16,7 +16,7 @@ from mdcluster.tools.cli.command import Step
 from mdcluster.tools.cli.failover import settings
 from mdcluster.tools.commands import what_if
 from mdcluster.tools.commands.changes import ChangeRunner, done_text, new_proposal_id
-from mdcluster.tools.output import array_path
+from mdcluster.tools.output import array_path, one_line
 
 _WHY_REBOOT = "a host that is fenced, or cannot stop the services, stays out until it is rebooted"
 
@@ -74,6 +74,8 @@ def _report(
     infos = from_json(_Result, reply.data, f"answer to {verb}", strict=False).failovers
     states = (f"{array_path(info.name)} is {state_text(info)}." for info in infos)
     runner.report_done(verb, reply, " ".join((text, *states)).strip(), **subject)
+    for trouble in (guest_text(x, info) for info in infos for x in troubled_guests(info)):
+        runner.output.error(f"warning: {one_line(trouble)}; see mdcadm --why")
     if not runner.dry_run:
         runner.results[-1]["failovers"] = infos
     return infos

@@ -528,6 +528,7 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "tools/commands/doctor:_new_risk_advice": Harmless(
         "The forecast says which loss would stop an array."),
     "tools/commands/doctor:_unexamined_node_findings": Harmless("Only the report is incomplete."),
+    "tools/commands/failover:_report": Relayed("It names the guests that do not execute."),
     "tools/commands/failover:_warn_about_fencing": Relayed(
         "It repeats the doctor's findings about fencing.", count=2),
     "tools/commands/failover:configure": (

@@ -3,11 +3,13 @@
 import shlex
 from dataclasses import replace
 from itertools import product
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.failover import guests_text, summary
+from mdcluster.control.json_records import to_json
 from mdcluster.core.model import changes
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.cures import Hint, cures_of, mdcadm
@@ -21,6 +23,7 @@ from mdcluster.status.failover.cures import adapt_wait, guest_name_refusal
 from mdcluster.status.failover.reports import array_names, failover_differences, infos
 from mdcluster.status.health import HealthAssessment
 from mdcluster.status.speed import SyncSpeeds
+from mdcluster.tools.commands import failover as failover_commands
 from mdcluster.tools.live.watch_view import WatchState, snapshot_text
 from mdcluster.tools.monitor.alerts import AlertDetector, ClusterPoll, MonitorOptions
 from tests.unit.requests import kit
@@ -202,6 +205,16 @@ def test_a_dry_run_names_the_guests_that_are_shut_down():
     (info,) = infos(view(noted(GuestState.OFF)))
     assert interruption(info, is_cold=True).endswith("on n0, and these guests are shut down: web")
     assert interruption(info, is_cold=False) == "the guests of data migrate from n0"
+
+
+def test_a_move_warns_of_a_guest_that_has_not_started():
+    runner = MagicMock(dry_run=False)
+    runner.command.devices, runner.command.has = ["data", "n0"], lambda _: False
+    data = to_json({"failovers": infos(view(noted(GuestState.UNSTARTED)))})
+    runner.send.return_value = Mock(text="", data=data)
+    failover_commands.move(runner)
+    warning = f"warning: the guest {NAME} cannot start on n0: the cause; see mdcadm --why"
+    runner.output.error.assert_called_once_with(warning)
 
 
 def test_a_guests_name_leads_to_its_failover():
