@@ -27,7 +27,7 @@ from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.pool import Pool, newly_named
 from mdcluster.failover.guests.processes import GuestProcesses
 from mdcluster.failover.guests.reactions import Reaction, reaction_to, recent_crashes
-from mdcluster.failover.guests.stalls import Stalls
+from mdcluster.failover.guests.stalls import GuestStalls
 from mdcluster.failover.guests.virsh import (
     START_S,
     GuestCondition,
@@ -73,7 +73,7 @@ class Guests(ServicePart):
         self._processes = GuestProcesses(host, self._files)
         self._permits = Permits(host.mailbox.directory)
         self._duties = Duties(host, commands, keeper, (self._virsh, self._processes))
-        self._stalls = Stalls(keeper, host.now_ms)
+        self._stalls = GuestStalls(keeper, host.now_ms)
         self._is_alone = True
         self._has_stored = self._is_killed = False
 

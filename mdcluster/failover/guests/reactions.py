@@ -1,6 +1,5 @@
 """Decides how the owner reacts to the condition that libvirt reports for a guest."""
 
-import re
 from enum import Enum, auto
 from typing import Final
 
@@ -12,8 +11,6 @@ from mdcluster.failover.model.records import GuestProgress, Progress
 RESTARTS_MAX: Final = 3
 STABLE_MS: Final = 600_000
 """A guest that has run for this long has its crashes forgotten."""
-_TIME_STAMP: Final = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z ")
-"""QEMU's errors have one, with which each retry of a start would change the cluster's state."""
 
 
 class Reaction(Enum):
@@ -74,5 +71,4 @@ def _status_of(guest: GuestProgress) -> GuestStatus:
     elif guest.crashes and (guest.state is GuestState.CRASHED or not guest.detail):
         substate = GuestSubstate.RESTARTING if guest.state is GuestState.UNSTARTED else None
         cause = guest.crash_cause
-    detail = clipped(_TIME_STAMP.sub("", cause))
-    return GuestStatus(guest.name, guest.state, detail, substate, guest.crashes)
+    return GuestStatus(guest.name, guest.state, clipped(cause), substate, guest.crashes)

@@ -23,20 +23,20 @@ _PAUSE_CAUSES: Final = {  # by virDomainPausedReason
 }
 
 
-class Stall(NamedTuple):
+class GuestStall(NamedTuple):
     substate: GuestSubstate
     cause: str = ""
 
 
-def stall_in(state: State) -> Stall | None:
+def stall_in(state: State) -> GuestStall | None:
     if state.is_asleep:
-        return Stall(GuestSubstate.ASLEEP)
+        return GuestStall(GuestSubstate.ASLEEP)
     if state.is_paused and not state.is_starting:
-        return Stall(GuestSubstate.PAUSED, _PAUSE_CAUSES.get(state.reason, ""))
+        return GuestStall(GuestSubstate.PAUSED, _PAUSE_CAUSES.get(state.reason, ""))
     return None
 
 
-class Stalls:
+class GuestStalls:
     def __init__(self, keeper: GuestKeeper, now_ms: Callable[[], int]) -> None:
         self._keeper, self._now_ms = keeper, now_ms
         self._since_ms: dict[str, int] = {}
@@ -46,11 +46,11 @@ class Stalls:
 
     def on_silence(self, error: str, has_qemu: Callable[[str], bool]) -> None:
         """Note that libvirt does not answer, for the reason `error`."""
-        unwatched = Stall(GuestSubstate.UNWATCHED, error)
-        ended = Stall(GuestSubstate.ENDED, "its QEMU has ended, and libvirt does not answer")
+        unwatched = GuestStall(GuestSubstate.UNWATCHED, error)
+        ended = GuestStall(GuestSubstate.ENDED, "its QEMU has ended, and libvirt does not answer")
         self._note(lambda guest: unwatched if has_qemu(guest) else ended)
 
-    def _note(self, stall_of: Callable[[str], Stall | None]) -> None:
+    def _note(self, stall_of: Callable[[str], GuestStall | None]) -> None:
         now_ms, since_ms = self._now_ms(), {}
         for guest, known in notes_of(self._keeper).items():
             is_ours = known.state is GuestState.RUNNING and not known.is_shadowed

@@ -48,7 +48,8 @@ _STATISTICS: Final = re.compile(
 )
 _LISTED: Final = re.compile(r"^([-0-9a-f]{36}) (.+)$", re.M)
 _PADDED_NAME_BYTES: Final = 30
-_ERROR_PREFIX: Final = re.compile(r"^error: ", re.M)
+_ERROR_NOISE: Final = re.compile(r"^error: |\d{4}-\d\d-\d\dT[\d:.]+Z ", re.M)
+"""With QEMU's time stamp, each retry of a failed start would change the cluster's state."""
 _MISREAD_NAME: Final = re.compile(r"\s*\+?\d+|-.*|[-\s0-9a-fA-F]{36}")
 
 
@@ -134,7 +135,7 @@ class Virsh:
             cause = f"cannot run {self.program}: {error.strerror}"
             raise VirshError(f"{cause}; install libvirt-clients") from None
         if done.code:
-            cause = CommandOutcome(done.code, _ERROR_PREFIX.sub("", done.output)).summary
+            cause = CommandOutcome(done.code, _ERROR_NOISE.sub("", done.output)).summary
             raise VirshError(f"virsh {verb} has failed: {cause}")
         return done.output
 

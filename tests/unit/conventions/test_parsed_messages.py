@@ -17,7 +17,6 @@ MESSAGE = re.compile(
 )
 PROSE = re.compile(r"[;,:?] [a-z]{2}|[a-z]{2}: $|^ [a-z]+$")
 KNOWN = {
-    "mdcluster/failover/guests/virsh.py": 1,  # the prefix of virsh's own errors
     "mdcluster/config/settings.py": 1,  # an error of tomllib
     "mdcluster/handlers/member_failures.py": 2,  # events and the stored history hold only text
     "tools/layout.py": 2,  # the word order around a command that gets its own line

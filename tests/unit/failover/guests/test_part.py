@@ -11,7 +11,8 @@ import pytest
 from mdcluster.core.model.failover import Duty, GuestState, GuestStatus
 from mdcluster.failover.guests import last_stop, processes, reactions, stalls, virsh
 from mdcluster.failover.guests import part as guests_part
-from mdcluster.failover.model.records import DutyProgress, GuestProgress, Spec, VolumeSpec
+from mdcluster.failover.host.commands import CommandOutcome
+from mdcluster.failover.model.records import DutyProgress, Spec, VolumeSpec
 from mdcluster.failover.parts.part import PartError
 from mdcluster.failover.parts.users import OtherUsers
 from mdcluster.host.processes import stat_fields
@@ -104,14 +105,10 @@ async def test_a_pause_is_reported_once_it_has_lasted(host, part):
     assert await part.is_up() and not reported(host, "web").substate
 
 
-def test_the_retries_of_a_failed_start_give_one_report(host):
-    host.own()
-    error = "monitor: 2026-03-01T10:05:00.123456Z qemu-system-x86_64: no such CPU"
-    host.record(guests=(GuestProgress("web", detail=error),))
-    status = reported(host, "web")
-    assert (
-        status.has_failed_to_start and status.detail == "monitor: qemu-system-x86_64: no such CPU"
-    )
+async def test_the_retries_of_a_failed_start_give_the_same_error():
+    output = "error: internal error: 2026-03-01T10:05:00.123456Z qemu: no such CPU"
+    with pytest.raises(virsh.VirshError, match=r"failed: internal error: qemu: no such CPU$"):
+        await virsh.Virsh(AsyncMock(return_value=CommandOutcome(1, output))).call("start")
 
 
 async def test_rare_crashes_do_not_add_up(host, part):
