@@ -33,9 +33,10 @@ def test_only_a_name_that_cannot_be_a_file_is_refused():
 
 
 def test_the_longest_name_has_every_permit(tmp_path):
-    for mark in GuestMark:
+    marks = {*GuestMark} - {GuestMark.TAKES_GUESTS, GuestMark.SHARED}  # Those are for arrays.
+    for mark in marks:
         Permits(tmp_path).give(LONGEST, mark)
-    assert len([*(tmp_path / "guests").iterdir()]) == len(GuestMark)
+    assert len([*(tmp_path / "guests").iterdir()]) == len(marks)
 
 
 @pytest.mark.parametrize("name", ["1", guest_uuid("web"), f"--{AWKWARD}"], ids=len)
