@@ -5,7 +5,7 @@ has its result.
 
 `configuring.py` runs the checks of `--failover`. `stacks.py` finds the layers and mounts on the
 arrays, `candidates.py` asks each candidate whether it could run the services, and `guests.py` has
-the guests copied and checked. For a running failover, `live_changes.py` lists the arrays to
+the guests checked. For a running failover, `live_changes.py` lists the arrays to
 activate and the services that would restart.
 
 Before a planned move, `users.py` asks the owner for other users of the arrays, and `migrations.py`

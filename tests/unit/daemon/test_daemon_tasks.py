@@ -25,6 +25,8 @@ STARTED_WITHOUT_HELPER = {
     "mdcluster/failover/parts/file_system_watch.py:check": "it is one probe in the agent's process",
     "mdcluster/failover/agent/change.py:change": AWAITED,
     "mdcluster/failover/agent/run.py:work": AWAITED,
+    "mdcluster/failover/agent/run.py:_take_steps": AWAITED,
+    "mdcluster/handlers/failover/pools.py:_run": AWAITED,
     "mdcluster/failover/agent/transients.py:_snapshots": AWAITED,
     "daemon/trials/finder.py:renew": "it only waits, and ends with its starter",
     "daemon/trials/periodic.py:start": "it logs its crash, and the forecast becomes unknown",
