@@ -107,6 +107,8 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
         "unit/requests/test_failover.py::test_nested_mount_points_need_separate_candidates"),
     "daemon/checks/failovers:unlisted_guests": Harmless(
         "The hook refuses that guest's start, and --check says so before the upgrade."),
+    "daemon/checks/failovers:unstorable_guests": Prevented(
+        "The guests stay in the hosts' sets until the guest area has them all.", count=2),
     "daemon/checks/fencing:fencing_dangers": (
         Refused(
             "A disk whose commands outlast the fence does not become a member.",
@@ -344,6 +346,8 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
         "The start or an lvextend fails on that host."),
     "handlers/failover/replacement:Replacer.replace_if_outdated": Harmless(
         "The old agent keeps running the failovers."),
+    "handlers/failover/set_migration:SetMigration._copy": Prevented(
+        "The guests stay in the hosts' sets until the guest area has them all."),
     "handlers/failover/users:other_users": Harmless("The move ends those users, as any stop does."),
     "handlers/fence_drill:FenceDrill.plan": Harmless(
         "The named node is fenced as in a real failure."),
