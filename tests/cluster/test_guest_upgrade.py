@@ -16,6 +16,7 @@ import pytest
 
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.failover.guests.bundles import expanded
+from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.sets import StoredSets, failovers_with_sets
 from mdcluster.failover.model.records import Mailbox
 from tests import released
@@ -180,18 +181,22 @@ def test_a_rolling_upgrade_restarts_no_guest_and_brings_all_into_the_guest_area(
         cluster.edit("b")
         assert agent.wait(TIMEOUT_S) == -signal.SIGTERM
     cluster.until_spread("c")
+    # Without access to the daemon, the hook misses this guest, like a host that has no hook.
     b.define(guest_xml("mail", DISKS["mail"]))
-    cluster.until(lambda: not b.virsh("start", "mail", check=False).returncode, "mail starts")
+    b.virsh("start", "mail")
+    permits = Permits(Mailbox(cluster["b"].socket.parent).directory)
+    assert not permits.has("r", GuestMark.TAKES_GUESTS)
 
     cluster.install("a", "c")
     cluster.until_migrated()
     cluster.until_current_on("b", "mail")
     assert (b.pid("web"), b.boots("web"), b.boots("db")) == (pid, 0, 0)
+    assert permits.has("r", GuestMark.TAKES_GUESTS)
     cluster.command("--failover-move", "r", "c", "--cold")
     cluster.until_current_on("c", "mail")
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_a_failover_that_is_stopped_during_the_upgrade_starts_on_a_former_standby(cluster):
     cluster.command("--failover-stop", "r")
     cluster.install("a", "b", "c")

@@ -138,8 +138,8 @@ class Guests(ServicePart):
             is_home = guest in self._known and self._known[guest].is_home
             if not await self._tend(guest, conditions, may_start=may_start or is_home):
                 return False
-        if may_start:
-            self._admit_new_guests()
+        if order and may_start:
+            self._admit_new_guests(is_fixed=order.is_fixed)
         if not self._has_stored:  # Once the failover runs, a takeover must find its guests.
             await self._pool.follow()
             await self._pool.wait_until_stored()
@@ -361,9 +361,10 @@ class Guests(ServicePart):
         if self._is_alone:
             self._permits.give(guest, GuestMark.MAY_START)
 
-    def _admit_new_guests(self) -> None:
+    def _admit_new_guests(self, *, is_fixed: bool) -> None:
+        """A guest that could not join the pool would be neither frozen nor taken over."""
         self._permits.withdraw(self._arrays, GuestMark.SHARED)
-        for array in self._arrays:
+        for array in () if is_fixed else self._arrays:
             self._permits.give(array, GuestMark.TAKES_GUESTS)
 
     def _revoke(self) -> None:

@@ -243,11 +243,13 @@ class SetExchange(SetMigration):
             peers.owners_problems = tuple(map(clipped, offer.problems[:1]))
 
     async def _take(self, key: str, node: NodeId, offered: OfferedSet) -> None:
-        sets, own, texts = self._shelf(key).sets, await self._stored(key, offered.digest), {}
+        own, texts = await self._stored(key, offered.digest), {}
         for guest, *stamp in offered.bundles:
             if guest not in own or own[guest].stamp < Stamp(*stamp):
                 request = BundleRequest(key, offered.digest, guest)
                 texts[guest] = await self._calls.call(node, GUESTS_BUNDLE, request, CALL_S)
+
+        sets = self._shelf(key).sets  # If the sets were deleted meanwhile, they will be again.
 
         def merge() -> None:
             merged = {**sets.get(offered.digest)}
