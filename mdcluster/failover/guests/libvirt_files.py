@@ -80,8 +80,11 @@ class LibvirtFiles:
 
         Return None if the definition puts the file anywhere but directly in `VARIABLES_DIRECTORY`.
         A file elsewhere is never copied between hosts, so that a definition from the network cannot
-        have an arbitrary file replaced.
+        have an arbitrary file replaced. Also return None for a guest without UEFI, since a renamed
+        guest may still use the file of that name.
         """
+        if not (domain.variables or domain.needs_uefi):
+            return None
         path = PurePosixPath(domain.variables or VARIABLES_DIRECTORY / f"{domain.name}_VARS.fd")
         is_inside = path.parent == VARIABLES_DIRECTORY and path.name != ".."
         return self.path(str(path)) if is_inside else None

@@ -8,13 +8,14 @@ from mdcluster.failover.guests.domain import XML_MAX_BYTES, Domain, GuestError, 
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.processes import find_qemu
 from mdcluster.host.files import read_bounded
+from mdcluster.metadata.guest_area import digest_of
 
 
 class LocalGuest(NamedTuple):
     domain: Domain  # as it runs, or else as it is defined
     xml: str  # its definition; empty for a transient guest
     status: str  # libvirt's status file; empty if the guest has no QEMU
-    edition: object  # changes whenever libvirt writes the definition
+    edition: str  # changes whenever libvirt writes the definition
 
     @property
     def name(self) -> str:
@@ -78,6 +79,6 @@ class LocalGuests:
                 status = read_bounded(status_file, XML_MAX_BYTES).decode(errors="replace")
         if not (domains := [parse_domain(text) for text in (status, xml) if text]):
             return None
-        guest = LocalGuest(domains[0], xml, status, edition)
+        guest = LocalGuest(domains[0], xml, status, digest_of(repr((name, edition)).encode()))
         self._known[name] = (edition, status_version), guest
         return guest

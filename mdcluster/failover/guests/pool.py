@@ -15,7 +15,7 @@ disk, a takeover would use the old disk until the new bundle is stored.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import cached_property, partial
 from pathlib import Path
@@ -67,7 +67,6 @@ class Pool:
         self._scan = Scan({}, {})
         self._bundles: dict[str, Bundle] = {}  # by digest
         self._stored: dict[str, Bundle | None] = {}  # by UUID; None if it cannot be read
-        self._editions: dict[str, object] | None = None  # since this host has had the arrays alone
         self._on_arrays: dict[str, tuple[LocalGuest, bool]] = {}
         self._tidied_turn: int | None = None
         self._directories: list[Path] = []
@@ -150,10 +149,10 @@ class Pool:
             try:
                 self._scan = await self.in_thread(partial(self._look, order))
                 self._forget_and_rename()
+                self._note_editions()
                 if order and self._may_add:
                     problems += await self._add(order)
                 else:
-                    self._editions = None
                     await self._note_namesakes()
                 problems += await self._pack_all()
             except GuestError as error:
@@ -164,6 +163,7 @@ class Pool:
     def _look(self, order: PoolOrder | None) -> Scan:
         if order:
             self._stored = {uuid: self._bundle(uuid, digest) for uuid, digest in order.bundles}
+            self._receipts.add(self._stored.keys() - {*self._keeper.progress.deleted})
         scan = self._local.scan()
         homes = (x for one in self._keeper.progress.guests if (x := scan.guests.get(one.uuid)))
         own = (path for guest in homes for path in self._packer.directories(guest.domain))
@@ -188,28 +188,35 @@ class Pool:
         return next((one for one in self._scan.guests.values() if one.name == name), None)
 
     def _forget_and_rename(self) -> None:
+        """Between two rounds, a guest may have taken the name of a deleted or renamed one."""
+        renamed = {}
         for known in self._keeper.progress.guests:
             if not known.is_home or known.name in self._scan.errors:
                 continue
             guest = self._scan.guests.get(known.uuid) if known.uuid else self._named(known.name)
             if guest:
                 if (guest.name, guest.domain.uuid) != (known.name, known.uuid):
-                    self._replace(known, known._replace(name=guest.name, uuid=guest.domain.uuid))
+                    renamed[known.name] = known._replace(name=guest.name, uuid=guest.domain.uuid)
             elif known.uuid and known.name != self._keeper.progress.duty.guest:
                 # libvirt forgets a transient guest whenever it ends, also in a crash.
                 last = self._last_bundle(known)
-                if last and (last.xml or known.state in _ENDED):
+                if last and (last.xml or known.state in _ENDED or self._named(known.name)):
                     self._remove(known, "it is no longer defined")
+        taken = {one.name for one in self._keeper.progress.guests if one.is_home} - renamed.keys()
+        if renamed and taken.isdisjoint(one.name for one in renamed.values()):
+            self._replace(renamed.keys(), renamed.values())
 
-    def _replace(self, old: GuestProgress | None, new: GuestProgress) -> None:
+    def _replace(self, old_names: Iterable[str], new: Collection[GuestProgress]) -> None:
         """The permit comes first, since the hook asks for it as soon as the guest is listed."""
-        if self._permits.has(self._keeper.progress.job.spec.name, GuestMark.TAKES_GUESTS):
-            self._permits.give(new.name, GuestMark.MAY_START)
-        progress, gone = self._keeper.progress, {new.name, old.name if old else new.name}
+        progress, names = self._keeper.progress, [one.name for one in new]
+        if self._permits.has(progress.job.spec.name, GuestMark.TAKES_GUESTS):
+            for name in names:
+                self._permits.give(name, GuestMark.MAY_START)
+        gone, uuids = {*old_names, *names}, {one.uuid for one in new}
         self._keeper.note_guests(
-            (*(one for one in progress.guests if one.name not in gone), new),
-            pool=progress.pool and (*(x for x in progress.pool if x not in gone), new.name),
-            deleted=tuple(uuid for uuid in progress.deleted if uuid != new.uuid),
+            (*(one for one in progress.guests if one.name not in gone), *new),
+            pool=progress.pool and (*(x for x in progress.pool if x not in gone), *names),
+            deleted=tuple(uuid for uuid in progress.deleted if uuid not in uuids),
         )
 
     def _remove(self, known: GuestProgress, why: str) -> None:
@@ -225,11 +232,23 @@ class Pool:
 
     # --- new guests ----------------------------------------------------------------------------
 
+    def _note_editions(self) -> None:
+        """Record the definitions that are no wish to add a guest: those from before this epoch,
+        and those of guests in the area, which another host may yet delete."""
+        progress = self._keeper.progress
+        whole = {uuid for uuid, one in self._stored.items() if one and not one.is_stub}
+        editions = tuple(
+            guest.edition
+            for uuid, guest in self._scan.guests.items()
+            if progress.editions is None
+            or guest.edition in progress.editions
+            or (uuid in whole and uuid not in progress.deleted)
+        )
+        self._keeper.note_guests(progress.guests, editions=editions)
+
     async def _add(self, order: PoolOrder) -> list[str]:
         """Make the guests at home that this host adds, and note those that it has yet to restore.
         Return why a guest is left out."""
-        if self._editions is None:
-            self._editions = {uuid: one.edition for uuid, one in self._scan.guests.items()}
         problems, stored_names = [], self._stored_names()
         for uuid, guest in self._scan.guests.items():
             known = notes_of(self._keeper).get(guest.name)
@@ -242,8 +261,11 @@ class Pool:
                 problems.append(f"{guest.name} is not protected, because {cause}")
                 continue
             log.info("guest %s: it is taken from libvirt on this host", guest.name)
-            state = GuestState.RUNNING if guest.is_running else _first_state(guest.name, order)
-            self._replace(None, GuestProgress(guest.name, state, is_home=True, uuid=uuid))
+            # A new guest may have the name of one that ran when the order was given.
+            is_known = order.is_import or uuid in self._stored
+            state = _first_state(guest.name, order) if is_known else GuestState.OFF
+            state = GuestState.RUNNING if guest.is_running else state
+            self._replace((), [GuestProgress(guest.name, state, is_home=True, uuid=uuid)])
         self._note_stored(order)
         return problems
 
@@ -261,7 +283,7 @@ class Pool:
                 return True
         if guest.is_running or (stored and stored.is_stub and stored.author == progress.setup.node):
             return True
-        is_edited = self._editions is not None and self._editions.get(uuid) != guest.edition
+        is_edited = progress.editions is not None and guest.edition not in progress.editions
         is_wanted = is_edited or guest.name in newly_named(self._keeper)
         return is_wanted and (stored is None or stored.is_stub)
 
@@ -385,21 +407,29 @@ class Pool:
         if self._tidied_turn == order.turn or order.is_fixed:
             return
         async with self._lock:
-            names = self._stored_names()
+            names, removed = self._stored_names(), list[bool]()
             for uuid, guest in self._scan.guests.items():
                 stored, known = self._stored.get(uuid), notes_of(self._keeper).get(guest.name)
                 if guest.is_running or (known and known.is_home and known.uuid == uuid):
                     continue
                 if stored and not stored.is_stub:
                     if stored.domain.name != guest.name or not stored.xml:
-                        await _undefine(virsh, guest, "--keep-nvram")
-                elif uuid not in self._stored and self._receipts.is_leftover(guest):
+                        removed.append(await _undefine(virsh, guest, "--keep-nvram"))
+                elif uuid not in self._stored and await self._is_leftover(guest):
                     # The cluster's state must agree, so that a damaged area deletes nothing.
                     is_unknown = guest.name not in order.known and not order.is_import
                     if guest.name in names or is_unknown:
-                        await _undefine(virsh, guest, "--nvram")
-                        self._receipts.remove(uuid)
-            self._tidied_turn = order.turn
+                        removed.append(await _undefine(virsh, guest, "--nvram"))
+                        if removed[-1]:
+                            self._receipts.remove(uuid)
+            if all(removed):
+                self._tidied_turn = order.turn
+
+    async def _is_leftover(self, guest: LocalGuest) -> bool:
+        with suppress(GuestError):
+            is_on_arrays = await self._stays(guest.domain)
+            return self._receipts.is_leftover(guest, is_on_arrays=is_on_arrays)
+        return False
 
     async def restore(self, name: str, virsh: Virsh) -> Bundle:
         """Make the guest at home here, if it is not yet, and return its bundle.
@@ -449,7 +479,10 @@ def _first_state(name: str, order: PoolOrder) -> GuestState:
     return GuestState.UNSTARTED if name in order.known and name not in order.off else GuestState.OFF
 
 
-async def _undefine(virsh: Virsh, guest: LocalGuest, variables_option: str) -> None:
-    log.info("guest %s: its outdated definition on this host is removed", guest.name)
-    with suppress(GuestError):  # A start that it hinders says so.
+async def _undefine(virsh: Virsh, guest: LocalGuest, variables_option: str) -> bool:
+    try:
         await virsh.call_on("undefine", guest.name, variables_option, *_RECORDS)
+    except GuestError:
+        return False  # A start that the definition hinders says so.
+    log.info("guest %s: its outdated definition on this host is removed", guest.name)
+    return True

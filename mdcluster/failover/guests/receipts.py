@@ -5,6 +5,8 @@ since. No start depends on one: without it, a leftover stays, and an import is r
 """
 
 import json
+import os
+from collections.abc import Iterable
 from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
@@ -13,7 +15,7 @@ from typing import NamedTuple
 from mdcluster.failover.guests.bundles import Bundle
 from mdcluster.failover.guests.local import LocalGuest
 from mdcluster.failover.guests.packing import Packer
-from mdcluster.host.files import Sync, replace_file
+from mdcluster.host.files import Sync, replace_file, sync_dir
 from mdcluster.metadata.guest_area import digest_of
 
 
@@ -53,13 +55,25 @@ class Receipts:
             data = json.dumps(receipt).encode()
             replace_file(self._directory / bundle.domain.uuid, data, Sync.NOTHING, mode=0o600)
 
+    def add(self, uuids: Iterable[str]) -> None:
+        """Record that these guests are in the pool, before libvirt gets a definition of one."""
+        with suppress(OSError):
+            if missing := [x for uuid in uuids if not (x := self._directory / uuid).exists()]:
+                self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                for path in missing:
+                    path.touch(mode=0o600)
+                sync_dir(self._directory)
+
     def remove(self, uuid: str) -> None:
         with suppress(OSError):
             (self._directory / uuid).unlink()
 
-    def is_leftover(self, guest: LocalGuest) -> bool:
-        is_unchanged = self.get(guest.domain.uuid).definition == digest_of(guest.xml.encode())
-        return is_unchanged and not guest.is_running
+    def is_leftover(self, guest: LocalGuest, *, is_on_arrays: bool) -> bool:
+        """A guest that was edited since is one only while it has a disk on the arrays."""
+        uuid = guest.domain.uuid
+        is_unchanged = self.get(uuid).definition == digest_of(guest.xml.encode())
+        was_in_pool = is_on_arrays and os.path.exists(self._directory / uuid)
+        return (is_unchanged or was_in_pool) and not guest.is_running
 
     def newer(self, guest: LocalGuest, packer: Packer, stored_digest: str) -> Newer:
         """Compare this host's files of a guest with its bundle in the guest area, if it has one."""

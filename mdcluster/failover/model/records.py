@@ -299,6 +299,7 @@ class Progress(NamedTuple):
     pool: tuple[str, ...] | None = None  # all guests, in starting order; None until they are known
     deleted: tuple[str, ...] = ()  # the UUIDs that the guest area is to lose
     pool_problems: tuple[str, ...] = ()  # why a guest's newest bundle cannot be made
+    editions: tuple[str, ...] | None = None  # of the definitions that add no guest to the pool
 
     @property
     def guest_names(self) -> tuple[str, ...]:

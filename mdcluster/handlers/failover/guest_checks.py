@@ -25,7 +25,7 @@ from mdcluster.failover.guests import checks, memory
 from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
 from mdcluster.failover.guests.imports import new_guests
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.local import LocalGuests
+from mdcluster.failover.guests.local import LocalGuest, LocalGuests
 from mdcluster.failover.guests.obstacles import PROGRAM_OBSTACLE
 from mdcluster.failover.guests.processes import find_qemu
 from mdcluster.failover.guests.receipts import Receipts
@@ -218,12 +218,21 @@ class Inspector:
         A start removes the leftovers of renamed and deleted guests itself. This blocks.
         """
         receipts = Receipts(self._settings().paths.state_dir, key)
+        failover = failover_of(self._node.stable_state.cluster, key)
+        spec = self._spec_of(failover.config.services) if failover else None
+
+        def is_leftover(guest: LocalGuest) -> bool:
+            is_on_arrays = spec is not None and checks.uses_arrays(
+                self._files, guest.domain, spec, self.array_names
+            )
+            return receipts.is_leftover(guest, is_on_arrays=is_on_arrays)
+
         uuids = {one.name: one.uuid for one in domains}
         for uuid, guest in LocalGuests(self._files).scan().guests.items():
             name, is_stored = shlex.quote(guest.name), uuid in uuids.values()
             if guest.is_running and is_stored and not is_holder:
                 yield Blocker(f"the guest {name} also runs on this host; shut that copy down")
-            elif guest.name in uuids and not (is_stored or receipts.is_leftover(guest)):
+            elif guest.name in uuids and not (is_stored or is_leftover(guest)):
                 yield Blocker(
                     f"another guest is also called {name}; rename it with virsh domrename"
                 )

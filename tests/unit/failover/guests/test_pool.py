@@ -1,12 +1,15 @@
 """The guest area follows libvirt, and the next owner follows the area. libvirt is a mock."""
 
 import asyncio
+import re
 import shutil
+from contextlib import nullcontext
+from unittest.mock import patch
 
 import pytest
 
 from mdcluster.failover.guests import packing, pool
-from mdcluster.failover.guests.bundles import encode, expanded
+from mdcluster.failover.guests.bundles import decode, encode, expanded
 from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.imports import new_guests
 from mdcluster.failover.guests.receipts import Receipts
@@ -220,3 +223,93 @@ async def test_a_new_failover_on_an_old_area_takes_the_newer_files(
     new_guests(*arguments, takes_all=True)
     assert await host.own(epoch=3, is_import=True).is_up()
     assert host.state("web") == (wanted, wanted)
+
+
+@pytest.mark.parametrize(("first", "second"), [("web", "db"), ("db", "web")])
+@pytest.mark.parametrize("is_swap", [False, True])
+async def test_a_guest_may_take_a_name_that_has_only_just_become_free(
+    hosts, part, first, second, is_swap
+):
+    b, a = hosts
+    part = await take_over(b, a)  # The first owner would import whatever it has.
+    for guest in (first, second):
+        await shut_down(a, part, guest)
+    a.virsh("domrename", first, "spare") if is_swap else a.virsh("undefine", first, "--nvram")
+    a.virsh("domrename", second, first)
+    if is_swap:
+        a.virsh("domrename", "spare", second)
+    await take_over(a, b)
+    wanted = {first: guest_uuid(second)} | ({second: guest_uuid(first)} if is_swap else {})
+    assert await b.wrapper.uuids() == wanted and {*a.area} == {*wanted.values()}
+
+
+async def test_a_new_guest_replaces_a_transient_one_of_its_name(hosts, part):
+    a, b = hosts
+    a.virsh("undefine", "web", "--keep-nvram")
+    assert await part.is_up()
+    a.virsh("destroy", "web")
+    other = guest_xml("web", "/dev/md/r3").replace(guest_uuid("web"), guest_uuid("other"))
+    a.virsh("create", a.write("mock/new.xml", other))
+    assert await part.is_up()
+    await take_over(a, b)
+    assert b.live_disks("web") == {"vda": "/dev/md/r3"} and guest_uuid("web") not in a.area
+
+
+@pytest.mark.parametrize("absent", ["agent", "daemon"])
+async def test_a_guest_joins_that_is_defined_during_a_restart(hosts, part, absent):
+    host, part = hosts[1], await take_over(*hosts)
+    if absent == "agent":
+        part = host.part()
+    else:
+        host.mailbox.write((plan := host.mailbox.plan())._replace(pools=()))
+        with patch.object(host, "read_area"):
+            await host.pool.follow()
+        host.mailbox.write(plan)
+    host.define(guest_xml("mail", "/dev/md/r3"))
+    assert await part.is_up()
+    assert host.stored("mail") and host.note("mail").state == "off"
+
+
+@pytest.mark.parametrize("trouble", ["edited", "no receipt yet", "libvirtd is late"])
+async def test_a_deleted_guest_makes_room_for_a_new_one_of_its_name(hosts, part, trouble):
+    a, b = hosts
+    if trouble == "no receipt yet":  # The host dies just after it has defined the guests.
+        shutil.rmtree(a.state_dir)
+    with patch.object(Receipts, "put") if trouble == "no receipt yet" else nullcontext():
+        await part.stop()
+        assert await a.own(epoch=2).is_up()
+        part = await take_over(a, b)
+    if trouble == "edited":
+        a.define(guest_xml("web", "/dev/md/r1", mib=80))
+    b.virsh("destroy", "web")
+    b.virsh("undefine", "web", "--nvram")
+    b.define(guest_xml("web", "/dev/md/r3").replace(guest_uuid("web"), guest_uuid("other")))
+    b.virsh("start", "web")
+    assert await part.is_up()
+    await part.stop()
+
+    part = a.own(epoch=9)
+    if trouble == "libvirtd is late":
+        a.switch("stopped")
+        await a.pool.remove_leftovers(a.wrapper, await a.pool.follow())
+        a.switch("stopped", False)
+    assert await part.is_up()
+    assert a.pid("web") and a.live_disks("web") == {"vda": "/dev/md/r3"}
+
+
+async def test_a_new_guest_stays_off_although_its_name_was_that_of_a_running_one(hosts, part):
+    host, part = hosts[1], await take_over(*hosts)
+    host.virsh("destroy", "web")
+    host.virsh("undefine", "web", "--nvram")
+    host.define(guest_xml("web", "/dev/md/r3").replace(guest_uuid("web"), guest_uuid("other")))
+    assert await part.is_up()
+    assert guest_uuid("other") in host.area and host.running() == ["db"]
+
+
+async def test_a_guest_without_uefi_takes_no_variables_of_a_renamed_guest(host, part):
+    await shut_down(host, part, "web")
+    host.virsh("domrename", "web", "former")
+    xml = guest_xml("web", "/dev/md/r3").replace(guest_uuid("web"), guest_uuid("other"))
+    host.define(re.sub("<loader.*</nvram>", "", xml, flags=re.DOTALL))
+    assert await part.is_up()
+    assert not decode(host.area[guest_uuid("other")], guest_uuid("other")).variables
