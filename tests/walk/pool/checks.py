@@ -67,6 +67,8 @@ def _misplacement(rig, owner):
         return f"{sorted(found)} run, instead of {sorted(wanted)}"
     for guest in rig.model.guests:
         files = rig.files(owner, guest)
+        if not guest.files.variables:  # Before its first start, libvirt takes whatever it finds.
+            files = files._replace(variables="", tpm="")
         if not all(x in pair for x, *pair in zip(files, *guest.allowed_files, strict=True)):
             return f"{guest.name} has {files} on {owner}, instead of {guest.files}"
     defined = {one.stem for one in (rig.libvirt[owner].root / "etc/libvirt/qemu").glob("*.xml")}

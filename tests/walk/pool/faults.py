@@ -8,8 +8,9 @@ import os
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
+from tests.cluster.support.commands import mdcadm
 from tests.timings import stretch
 from tests.walk.pool import checks, work
 from tests.walk.pool.rig import ARRAY, IMAGE_MIB
@@ -18,6 +19,7 @@ from tests.walk.report import Violation
 
 CRASHES_MAX = 2
 """The failover gives up on a guest that keeps crashing."""
+UNSEEN_WORK = work.install, work.edit, work.change_state, work.delete, work.rename, work.copy
 
 
 def recover(rig):
@@ -107,14 +109,17 @@ def kill_daemon(rig, rng):
 
 
 def kill_agent(rig, rng):
+    """The next agent finds several changes at once."""
     if not (pid := rig.agent_pid(node := rng.choice([rig.owner, rig.owner, *rig.standbys]))):
         raise Impossible
     rig.report.log(f"the agent of {node} is killed")
+    os.kill(pid, signal.SIGSTOP)
+    for _ in range(3):
+        with suppress(Impossible):
+            rng.choice(UNSEEN_WORK)(rig, rng)
+            checks.check_now(rig)
     os.kill(pid, signal.SIGKILL)
-    try:
-        rng.choice((work.edit, work.change_state, work.delete, work.rename, work.copy))(rig, rng)
-    finally:
-        rig.wait(lambda: rig.agent_pid(node) in (0, pid), "there is no new agent")
+    rig.wait(lambda: rig.agent_pid(node) in (0, pid), "there is no new agent")
 
 
 def crash_guest(rig, rng):
@@ -253,7 +258,8 @@ def restore_member(rig, rng):
         rig.insist(ARRAY, "--re-add", member)
     else:
         rig.insist(ARRAY, "--add", member := rig.image(f"z{rig.model.next_number()}", IMAGE_MIB))
-    rig.wait(lambda: rig.mdcadm("--detail", "--test", ARRAY).returncode, "the array is degraded")
+    words = "--detail", "--test", ARRAY
+    rig.wait(lambda: mdcadm(rig, rig.owner, *words).returncode, "the array is degraded")
     rig.members.append(member)
     rig.failed_member = None
 
