@@ -25,6 +25,7 @@ from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
+from mdcluster.core.rules.failover.guests import guest_names
 from tests.sim import held_levels, site_worlds, ties
 from tests.sim.faults import SECOND_US
 from tests.sim.reservations import WRITE_SETTLE_US
@@ -45,6 +46,12 @@ MINIMUM_COUNTS["failovers, went back"] = 0.005
 MINIMUM_COUNTS["failovers, failed starts"] = 0.003
 MINIMUM_COUNTS["failovers, changed"] = 0.02
 MINIMUM_COUNTS["failovers, undone"] = 0.003
+
+
+def _recorded_services(group):
+    """The model of the agent keeps its pool in `guests`, where the settings have only an order."""
+    services = group.config.services
+    return replace(services, guests=guest_names(group)) if services.libvirt else services
 
 
 class Failovers:
@@ -199,7 +206,7 @@ class Failovers:
             if not started == self._servers(group.key) == owners:
                 reasons.append(f"(13) {group.key} is not served by one owner: {group}")
             elif group.former_services or (
-                self.agents[owners[0]].services[group.key] != group.config.services
+                self.agents[owners[0]].services[group.key] != _recorded_services(group)
             ):
                 reasons.append(f"(13) {group.key} does not run what is recorded: {group}")
         return reasons
