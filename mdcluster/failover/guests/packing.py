@@ -44,13 +44,21 @@ class Packer:
         self._readings: dict[str, tuple[object, _State]] = {}
         self._merged: dict[str, tuple[LocalGuest, str]] = {}
 
-    def pack(self, guest: LocalGuest, before: Bundle | None, *, is_off: bool = False) -> Bundle:
+    def pack(
+        self,
+        guest: LocalGuest,
+        before: Bundle | None,
+        *,
+        is_off: bool = False,
+        reads_state: bool = True,
+    ) -> Bundle:
         """Return the bundle of a guest on this host, whose last one is `before`.
 
         A guest that does not run keeps the devices that it last ran with, until it is shut down on
-        purpose (`is_off`) or those of its definition are edited.
+        purpose (`is_off`) or those of its definition are edited. Without `reads_state`, it keeps
+        its last UEFI variables and TPM state.
         """
-        variables, tpm = self._settled_state(guest.domain)
+        variables, tpm = self._settled_state(guest.domain) if reads_state else _State(b"", {})
         bundle = Bundle(self._node, guest.xml, self._running_xml(guest), variables, tpm)
         if before is None or before.is_stub:
             return bundle

@@ -344,13 +344,20 @@ class Pool:
                     await self._pack(known, guest)
                 except GuestError as failure:
                     error = str(failure)
+                    # A takeover can do with old UEFI variables, but not with old disks.
+                    with suppress(GuestError):
+                        if (last := self._last_bundle(known)) and not last.is_stub:
+                            await self._pack(known, guest, reads_state=False)
             if known.is_home and error:
                 problems.append(f"cannot store the guest {known.name}: {error}")
         return problems
 
-    async def _pack(self, known: GuestProgress, guest: LocalGuest) -> None:
+    async def _pack(
+        self, known: GuestProgress, guest: LocalGuest, *, reads_state: bool = True
+    ) -> None:
         last, is_off = self._last_bundle(known), known.state is GuestState.OFF
-        bundle = await self.in_thread(partial(self._packer.pack, guest, last, is_off=is_off))
+        pack = partial(self._packer.pack, guest, last, is_off=is_off, reads_state=reads_state)
+        bundle = await self.in_thread(pack)
         if known.digest and bundle is last:
             return
         is_named = known.name in self._keeper.progress.job.spec.guests

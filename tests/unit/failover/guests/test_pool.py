@@ -196,8 +196,9 @@ async def test_a_link_in_place_of_the_variables_is_not_followed(hosts, part):
     for host in hosts:
         host.write(host.variables("web")).unlink()
         host.variables("web").symlink_to(host.write("etc/other", "kept"))
+    a.virsh("attach-disk", "web", "/dev/md/r3", "vdb", "--live")
     await take_over(a, b)
-    assert "symbolic links" in a.progress.pool_problems[0]
+    assert "symbolic links" in a.progress.pool_problems[0] and "vdb" in b.live_disks("web")
     assert (b.state("web")[0], (b.root / "etc/other").read_text()) == ("first", "kept")
 
 
