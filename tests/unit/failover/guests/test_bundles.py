@@ -18,7 +18,7 @@ CD = "<disk type='file' device='cdrom'><source file='/a.iso'/><target dev='sda'/
 
 
 def test_a_bundle_of_format_2_opens_whole():
-    bundle = decode((Path(__file__).parents[3] / "fixtures/guest-bundle-2").read_bytes(), UUID)
+    bundle = decode((Path(__file__).parents[3] / "fixtures/guest-bundles-2").read_bytes(), UUID)
     assert (bundle.author, bundle.is_stub, expanded(bundle.variables)) == ("a", False, b"variables")
     assert expanded(bundle.tpm["tpm2/tpm2-00.permall"]) == b"tpm"
     assert [one.target for one in bundle.domain.disks] == ["vda", "vdb"] and "vdb" not in bundle.xml
