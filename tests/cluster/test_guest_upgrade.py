@@ -311,7 +311,7 @@ def test_a_power_cut_during_the_migration_loses_nothing(cluster, seed):
 @pytest.mark.soak
 def test_guests_without_room_stop_the_upgrade_and_otherwise_stay_protected(tmp_path, old_python):
     with Upgrading(tmp_path, old_python) as cluster:
-        cluster.set_up("--data-offset=4380K")
+        cluster.set_up("--data-offset=2440K")  # The cluster area ends just there.
         cluster.edit("a")
         cluster.until_spread("b")
         b = cluster["b"]
