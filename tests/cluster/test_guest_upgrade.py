@@ -191,7 +191,7 @@ def test_a_rolling_upgrade_restarts_no_guest_and_brings_all_into_the_guest_area(
     cluster.until_migrated()
     cluster.until_current_on("b", "mail")
     assert (b.pid("web"), b.boots("web"), b.boots("db")) == (pid, 0, 0)
-    assert permits.has("r", GuestMark.TAKES_GUESTS)
+    cluster.until(lambda: permits.has("r", GuestMark.TAKES_GUESTS), "new guests may start")
     cluster.command("--failover-move", "r", "c", "--cold")
     cluster.until_current_on("c", "mail")
 
