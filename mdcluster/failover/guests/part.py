@@ -142,7 +142,7 @@ class Guests(ServicePart):
             self._admit_new_guests(is_fixed=order.is_fixed)
         if not self._has_stored:  # Once the failover runs, a takeover must find its guests.
             await self._pool.follow()
-            await self._pool.wait_until_stored()
+            await self._until_stored()
         self.step, self._has_stored = "", True
         self._require_some_guest()
         return True
@@ -167,9 +167,12 @@ class Guests(ServicePart):
                 return False
         if assignment.turn != self._keeper.progress.duty.turn:
             await self._pool.follow()
-            await self._pool.wait_until_stored()
+            await self._until_stored()
         await self._duties.carry_out(assignment)
         return True
+
+    async def _until_stored(self) -> None:
+        await self._pool.wait_until_stored(lambda: not self._is_forced)
 
     def _without_area(self) -> bool:
         order = self._pool.order
@@ -430,7 +433,7 @@ class Guests(ServicePart):
         # A guest's firmware and TPM write as it shuts down.
         if not self._is_forced:
             await self._pool.refresh()
-            await self._pool.wait_until_stored(lambda: not self._is_forced)
+            await self._until_stored()
         self._pool.close()
         self._permits.withdraw(self._arrays, GuestMark.SHARED)
         self._revoke()

@@ -390,7 +390,7 @@ class Pool:
         pool = self._names() if order else progress.pool
         self._keeper.note_guests(progress.guests, pool=pool, pool_problems=(*problems,))
 
-    async def wait_until_stored(self, is_wanted: Callable[[], bool] = lambda: True) -> None:
+    async def wait_until_stored(self, is_wanted: Callable[[], bool]) -> None:
         """Wait for a limited time, since the daemon reports a bundle that it cannot store."""
         deadline_ms = self._host.now_ms() + STORE_WAIT_MS
         while any(self._unstored()):

@@ -33,7 +33,8 @@ NEVER_PASSED = {
         AgentFence.clock_ms Load.clock_s MemberDisks.now_s Recorder.clock_s RequestBuilder.now_s
         ReservationFence.clock_ms Runtime.clock_ms TimedJournal.clock_s Watchdog.clock_ms
         WriteGate.clock_ms _PassiveFence.clock_ms Registrations.make_lun WatchdogDevice.ioctl
-        add.new_uuid create.new_uuid grow.new_uuid Mesh.limits Mesh.log NbdServer.limits""",
+        add.new_uuid create.new_uuid grow.new_uuid Mesh.limits Mesh.log NbdServer.limits
+        Validator.now_s""",
     "only tests inject faults": "EmbeddedDriver.injector",
     "only mdcadm shows progress": "Client.call.progress Client.query.progress",
 }

@@ -456,7 +456,9 @@ def test_guests_take_the_open_volume_group_and_outlast_other_changes():
 
     seen = view(model.Failover(config), level=9)
     assert new_config(typed("--prefer=n1"), seen).services == config.services
-    assert new_config(typed("--guest="), seen).services == replace(config.services, guests=())
+    unordered = replace(config.services, guests=(), libvirt=True)
+    assert new_config(typed("--guest="), seen).services == unordered
+    assert new_config(typed("--libvirt"), view(level=10), found).services == unordered
 
 
 def test_the_reports_name_a_guest_in_trouble_but_not_one_that_is_off():
