@@ -43,8 +43,8 @@ class Line:
     at_s: float
 
 
-def violations(lines, stored):
-    """Describe each sign of a lost write or a second copy. `stored` is read after the lines."""
+def repetitions(lines):
+    """Describe each sign of a second copy, and each lost write that the guest has repeated."""
     found, hosts_by_number = [], defaultdict(list)
     for line in lines:
         if line.kind == "W":
@@ -54,10 +54,16 @@ def violations(lines, stored):
     for number, hosts in hosts_by_number.items():
         if len(hosts) > 1:
             found.append(f"{number} was acknowledged on {' and '.join(sorted(hosts))}")
-    if not hosts_by_number:
+    return found
+
+
+def violations(lines, stored):
+    """Describe each sign of a lost write or a second copy. `stored` is read after the lines."""
+    found, numbers = repetitions(lines), [line.number for line in lines if line.kind == "W"]
+    if not numbers:
         found.append("no write was acknowledged")
-    elif stored < max(hosts_by_number):
-        found.append(f"{max(hosts_by_number)} was acknowledged, but the disk has {stored}")
+    elif stored < max(numbers):
+        found.append(f"{max(numbers)} was acknowledged, but the disk has {stored}")
     return found
 
 
@@ -82,6 +88,10 @@ class Recorder:
     def lines(self, name):
         self._read()
         return list(self._lines[name])
+
+    def names(self):
+        self._read()
+        return list(self._lines)
 
     def forget(self, name):
         self._read()

@@ -6,8 +6,10 @@ flash chip for UEFI variables. Its firmware is SeaBIOS nevertheless, which boots
 """
 
 import time
+from contextlib import suppress
 
 from mdcluster.failover.guests.bundles import decode
+from mdcluster.failover.guests.domain import GuestError
 from tests.vm.cluster import counter
 from tests.vm.cluster.installed import InstalledCluster, installed_lab_args
 from tests.vm.cluster.recipes import LIMIT_S, shell
@@ -123,10 +125,12 @@ def migration(name, target, options):
 
 
 def stored_definitions(host, name):
-    """Return all the definitions of the guest that this host's daemon has stored, as one text."""
-    paths = f"/var/lib/mdcluster/guests/*/{'[0-9a-f]' * 16}/{name}"
-    texts = host.run(f"awk 1 {paths}", check=False).out.splitlines()
-    return "".join(decode(text, name).contents.xml for text in texts)
+    """Return the guest's definitions that this host has read from the guest area, as one text."""
+    uuid, found = shell(host, f"virsh domuuid {name}").strip(), ""
+    for path in host.run("ls /run/mdcluster/failover-*/bundles/*").out.split():
+        with suppress(GuestError):  # It belongs to another guest.
+            found += decode(host.read_bytes(path), uuid).xml
+    return found
 
 
 def install_libvirt(lab):
@@ -159,8 +163,12 @@ class Hypervisors(InstalledCluster):
 
     def install_hosts(self):
         install_libvirt(self.lab)
+        self.install_daemons()
+
+    def install_daemons(self):
         self.use_keys()
         super().install()
+        self.each("systemctl start libvirt-guests")  # This waits for the start that has begun.
 
     def start_guests(self, host):
         shell(host, WRITE_VARIABLES + "".join(f"; virsh start {name}" for name in NAMES))

@@ -9,6 +9,7 @@ import os
 import shutil
 import subprocess
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from tests.vm.lab.cpio import Archive
@@ -47,18 +48,24 @@ def _remove_unused(kernel: Kernel) -> None:
 
 
 def _build(kernel: Kernel) -> bytes:
+    modules = MODULES if isinstance(kernel, UmlKernel) else (*QEMU_MODULES, *MODULES)
+    return boot_archive(kernel, INIT.read_bytes(), modules).finish()
+
+
+def boot_archive(kernel: Kernel, init: bytes, modules: Sequence[str]) -> Archive:
+    """Return an archive with busybox, the script `init`, and the modules in `/modules/order`."""
     archive = Archive()
     for folder in ("bin", "dev", "host", "modules", "new", "proc", "rw", "sys"):
         archive.folder(folder)
     archive.character_device("dev/console", 5, 1)
     archive.file("bin/busybox", busybox(), mode=0o755)
     archive.link("bin/sh", "busybox")
-    archive.file("init", INIT.read_bytes(), mode=0o755)
-    paths = _with_dependencies(kernel)
+    archive.file("init", init, mode=0o755)
+    paths = _with_dependencies(kernel, modules)
     archive.file("modules/order", "".join(f"{_name(path)}\n" for path in paths).encode())
     for path in paths:
         archive.file(f"modules/{_name(path)}", _decompressed(path))
-    return archive.finish()
+    return archive
 
 
 def busybox() -> bytes:
@@ -71,9 +78,8 @@ def busybox() -> bytes:
     return content
 
 
-def _with_dependencies(kernel: Kernel) -> list[Path]:
+def _with_dependencies(kernel: Kernel, names: Sequence[str]) -> list[Path]:
     """Return the files of the required modules and their dependencies, in load order."""
-    names = MODULES if isinstance(kernel, UmlKernel) else (*QEMU_MODULES, *MODULES)
     done = subprocess.run(
         ["modprobe", "-d", kernel.root, "-S", kernel.version, "-a", "--show-depends", *names],
         env={**os.environ, "PATH": TOOLS_PATH},

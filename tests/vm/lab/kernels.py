@@ -35,6 +35,7 @@ BACKPORTS = (
     " http://deb.debian.org/debian trixie-backports main\n"
 )
 UML_PACKAGE = "user-mode-linux"
+CLOUD_PACKAGE = "linux-image-cloud-amd64"
 TOOLS_PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 DOWNLOAD_LIMIT_S = 600.0
 AS_ROOT = ("-o", "APT::Sandbox::User=root")
@@ -92,6 +93,17 @@ def obtain_uml(series: str) -> Kernel:
     if not kernel.version.startswith(f"{series}."):
         raise LabError(f"User-Mode Linux is {kernel.version} here; use QEMU for {series}")
     return kernel
+
+
+def obtain_cloud() -> Kernel:
+    """Return Debian's kernel for virtual machines, which boots fastest under emulation."""
+    with locked_cache() as cache:
+        if not (roots := sorted(cache.glob("linux-image-*-cloud-amd64"))):
+            depends = run_tool("apt-cache", "depends", CLOUD_PACKAGE)
+            package = re.findall(r"Depends: (linux-image-\S+)", depends)[0]
+            _unpack(package, ("linux-image",), (), cache)
+            roots = [cache / package]
+    return Kernel("cloud", roots[-1])
 
 
 def cache_dir() -> Path:
