@@ -118,7 +118,7 @@ SOAK_SEED := $(or $(SEED),$(shell shuf -i 1-99999999 -n 1))
 SOAK := sim-soak forecast-soak SEEDS=4000 FIRST=$(SOAK_SEED) soak-tests cluster DELAYS=$(SOAK_SEED) \
 	walk copy-walk pool-walk pairs WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke VM_SEED=$(SOAK_SEED)
 
-soak: ## new seeds, random delays and guests, the tests marked `soak` (80 min; SEED=n: again)
+soak: ## new seeds, random delays and guests, the tests marked `soak` (85 min; SEED=n: again)
 	@echo 'the seed of every part: make soak SEED=$(SOAK_SEED)'
 	$(MAKE) --no-print-directory --keep-going --jobs 1 $(SOAK)
 
