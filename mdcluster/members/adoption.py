@@ -350,14 +350,16 @@ def _choose_cluster_area_layout(
     """Return a cluster area layout and bitmap chunk size that fit before every member's data.
 
     If an earlier cluster left a cluster area whose bitmap slots are large enough, it is kept.
+    The guest area begins at its end, so any member's header serves for one that is damaged.
     """
     least = min(members, key=lambda one: one.superblock.data_offset_sectors)
-    left = least.header
+    start_bytes = least.superblock.data_offset_sectors * SECTOR
+    headers = (one.header for one in (least, *members))
+    left = next((one for one in headers if one and one.area.end_bytes <= start_bytes), None)
     if left is not None and left.area.slot_count in {slots for _, slots in RING_AND_SLOT_COUNTS}:
         needed_bytes = bitmap.slot_bytes(covered_sectors, left.bitmap_chunk_sectors)
         if needed_bytes <= left.area.slot_bytes:
             return left.area, left.bitmap_chunk_sectors
-    start_bytes = least.superblock.data_offset_sectors * SECTOR
     return plan_adoption_area(start_bytes, covered_sectors, DeviceLocation(least.path))
 
 

@@ -234,9 +234,9 @@ def _create_or_update_area(
 
 
 def _kept_guests(header: AreaHeader, member: Member, proof: VerifiedMember) -> Owner | None:
-    """Only a member in sync whose superblock is being restored keeps its guests."""
-    is_restored = member.state is MemberState.IN_SYNC and proof.superblock is None
-    return Owner(header.cluster_uuid, header.array_uuid) if is_restored else None
+    """A member in sync keeps its guests, unless plain md may have changed its data since."""
+    is_kept = member.state is MemberState.IN_SYNC and not _is_plain_md_member(proof)
+    return Owner(header.cluster_uuid, header.array_uuid) if is_kept else None
 
 
 def _verify(path: str, member: Member, write: CommitWrite) -> VerifiedMember:

@@ -56,8 +56,9 @@ def lost_directory(region: GuestRegion) -> Directory:
 
 
 def read_copies(path: str, region: GuestRegion, owner: Owner | None) -> DirectoryCopies:
-    """Read the directory of `owner`, or with None that of any array. A bad copy reads as lost.
+    """Read the directory of `owner`'s array, or with None of any array. A bad copy reads as lost.
 
+    An earlier cluster's directory counts, since the guests stay with an adopted array.
     Raise MetadataError if an I/O error may hide the only good copy."""
     if not region.block_count:
         return DirectoryCopies(None, None)
@@ -74,7 +75,7 @@ def read_copies(path: str, region: GuestRegion, owner: Owner | None) -> Director
             return lost_directory(region)
         except MetadataError:
             return lost_directory(region)
-        if found is None or owner not in (None, found[1]):
+        if found is None or (owner and owner.array != found[1].array):
             return None
         guests, count = found[0].guests.items(), region.block_count
         return found[0].outdating(
