@@ -31,6 +31,7 @@ from mdcluster.failover.model.records import (
     StoredBundle,
 )
 from mdcluster.handlers.failover.set_migration import SetMigration
+from mdcluster.members.disks.guest_areas import lost_area_error
 from mdcluster.runtime.calls import GUESTS_PROBLEMS
 from mdcluster.runtime.guest_area import AreaLostError, GuestArea, Index, NoRoomError
 from mdcluster.runtime.remote import RemoteCalls
@@ -247,9 +248,8 @@ class Pools:
         if not (order and held and (held.owner.node, held.epoch) == (self._me, order.epoch)):
             order = pool.order = None
         try:
-            run = _run_in(self._report, key)
-            has_all = run is not None and run.pool is not None and _is_all_home(run)
-            may_be_lost = order is not None and (has_all or bool(failover.importer))
+            has_all = order is not None and _is_all_home(_run_in(self._report, key), order)
+            may_be_lost = has_all or (order is not None and bool(failover.importer))
             index = await self._index(key, may_be_lost=may_be_lost)
             await self._load(key, pool, index, is_holder=order is not None)
             if order:
@@ -262,13 +262,21 @@ class Pools:
             pool.failing_since_ms, pool.error = None, ""
 
     async def _index(self, key: ArrayId, *, may_be_lost: bool) -> Index:
-        """An area that has lost its list counts as empty only where all guests are at hand."""
+        """An area that has lost its list counts as empty only where all guests are at hand.
+
+        So does a blank one of a failover with guests: it was wiped, or is older than the pool.
+        """
+        stable_state = self._node.stable_state
+        failover, state = failover_of(stable_state.cluster, key), stable_state.array(key)
         try:
-            return await self._area_of(key).index(key)
+            index = await self._area_of(key).index(key)
         except AreaLostError:
             if not may_be_lost:
                 raise
             return Index({}, is_mirrored=True, room_bytes=0)
+        if index.is_blank and failover and failover.pool and not may_be_lost:
+            raise lost_area_error(state.name if state else key)
+        return index
 
     def _note_failure(self, pool: _Pool, order: Order | None, text: str) -> None:
         pool.failing_since_ms = pool.failing_since_ms or boottime_ms()
@@ -385,8 +393,11 @@ def _run_in(report: Report, key: str) -> Progress | None:
     return next((run for run in report.runs if run.job.group == key), None)
 
 
-def _is_all_home(run: Progress) -> bool:
-    return {*(run.pool or ())} <= {one.name for one in run.guests if one.digest}
+def _is_all_home(run: Progress | None, order: Order) -> bool:
+    """A run of an earlier epoch does not count, since the next one inherits none of its guests."""
+    if run is None or run.pool is None or run.job.epoch != order.epoch:
+        return False
+    return {*run.pool} <= {one.name for one in run.guests if one.digest}
 
 
 def _wanted(run: Progress | None) -> dict[str, str | None]:

@@ -3,7 +3,8 @@
 * A finished write is on every attached member, so any member in sync can answer a read.
 * A recovering member is never asked for the directory. Before its recovery can end, `mirror`
   replaces its directory, whatever generation that has. If no member in sync can be read, the member
-  is marked as lost, so that it passes neither for an old pool nor for an empty one.
+  is marked as lost, so that it passes neither for an old pool nor for an empty one. But it keeps
+  its old guests, and the recovery waits, while the source of its data is out of reach too.
 * The members are written one after the other. So a power cut, or the late write of a deposed
   writer, can damage only one of them. The next verification repairs that from the others.
 """
@@ -18,6 +19,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
+from mdcluster.core.model.cures import mdcadm
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.copies.records import DiskFinding
@@ -30,7 +32,7 @@ from mdcluster.members.foreign_writes import expected_metadata, judge_metadata
 from mdcluster.members.guest_area import DirectoryCopies, lost_directory, region_of
 from mdcluster.members.superblocks import require_uuid
 from mdcluster.metadata.device import DeviceWriter
-from mdcluster.metadata.errors import DeviceError
+from mdcluster.metadata.errors import DeviceError, MetadataError
 from mdcluster.metadata.guest_area import (
     BlobPlacement,
     Directory,
@@ -75,6 +77,14 @@ class GuestIndex(NamedTuple):
     digests: Mapping[str, str]  # by the guest's UUID; '' if its newest blob is not stored
     is_mirrored: bool  # every attached member that was readable has this same directory
     room_bytes: int
+    is_blank: bool = False  # The area was never written, not even for a pool without guests.
+
+
+def lost_area_error(name: str) -> AreaLostError:
+    return AreaLostError(
+        f"{name} has no list of guests; run {mdcadm('--failover-remove', name)}, and repeat "
+        "--failover on the node that last ran them"
+    )
 
 
 def attached_members(state: ArrayState) -> tuple[Member, ...]:
@@ -104,6 +114,7 @@ class GuestAreas:
             {guest: one.digest for guest, one in newest.guests.items()},
             survey.is_mirrored(newest),
             survey.region.block_count * BLOCK,
+            is_blank=not newest.generation,
         )
 
     async def read(self, array: ArrayId, guest: str, digest: str) -> bytes:
@@ -143,11 +154,13 @@ class GuestAreas:
             return {one.device for one in survey.members}, plan.without_room
         self._generation = generation + len(plan.steps)
         survey.blobs = {digest_of(blob): blob for blob in changes.values() if blob is not None}
+        # Even a pool without guests gets a directory, which tells it from a blank area.
+        steps = plan.steps or (replace(base, generation=base.generation or generation),)
         verifies_all = not changes or self._verified_terms.get(array) != term
         for member in survey.readable_members():
             try:
                 await survey.verify(member, base.guests if verifies_all else changes)
-                for step in plan.steps or (base,):
+                for step in steps:
                     await survey.store(member, step)
                 if verifies_all:
                     await survey.sweep(member)
@@ -180,19 +193,21 @@ class GuestAreas:
     async def mirror(self, array: ArrayId) -> None:
         """Make the recovering members equal to those in sync, as far as those can be read.
 
-        Raise only if a recovering member may keep a directory that it must not have."""
+        Raise if a recovering member keeps a directory with which it must not become in sync."""
         async with self.locks[array]:
             if not self.needs_mirror(array):
                 return
             survey = self._survey(array, self._disks.gate.check)
             recovery, tries = self._tries(survey.state)
             await survey.read_for_writing(self._membership)
+            targets = [one for one in survey.members if one.state is MemberState.RECOVERING]
             try:
                 source = survey.newest()
             except GuestAreaError as error:
+                if survey.is_source_out_of_reach() and any(map(survey.has_guests, targets)):
+                    raise
                 log.warning("%s", error)
                 source = lost_directory(survey.region)
-            targets = [one for one in survey.members if one.state is MemberState.RECOVERING]
             survey.give_up_unreadable(targets)
             done = [await survey.replace_area(member, source) for member in targets]
             is_complete = all(done) and not source.is_lost
@@ -344,6 +359,14 @@ class _Survey:
                 del self.errors[member.device]
                 self.copies[member.device] = DirectoryCopies(lost_directory(self.region), None)
 
+    def is_source_out_of_reach(self) -> bool:
+        """Return whether a member in sync has failed to answer, other than by a bad directory."""
+        errors = (self.errors.get(member.device) for member in self.state.in_sync)
+        return any(one and not isinstance(one, MetadataError) for one in errors)
+
+    def has_guests(self, member: Member) -> bool:
+        return member.device in self.copies and bool(self.copies[member.device].newest.guests)
+
     def readable_members(self) -> list[Member]:
         return [one for one in self.members if one.device in self.copies]
 
@@ -360,10 +383,7 @@ class _Survey:
         self.raise_first_error(self.state.in_sync)
         if not self.members:
             raise GuestAreaError(f"{self.state.name} has been released")
-        raise AreaLostError(
-            f"the list of guests is damaged on all members of {self.state.name}; define the "
-            "guests again on the failover's owner"
-        )
+        raise lost_area_error(self.state.name)
 
     def raise_first_error(self, members: Iterable[Member]) -> None:
         for member in members:

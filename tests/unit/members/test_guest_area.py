@@ -13,10 +13,12 @@ from uuid import UUID
 import pytest
 
 from mdcluster.host import disk_io
+from mdcluster.members.adoption import plan_adoption, read_plain_member
 from mdcluster.members.disks import guest_areas
 from mdcluster.members.disks.guest_areas import AreaLostError, GuestAreaError
 from mdcluster.members.guest_area import read_copies, region_of
-from mdcluster.metadata import guest_area
+from mdcluster.members.slots import area_layout
+from mdcluster.metadata import guest_area, layout
 from mdcluster.metadata.guest_area import Directory, digest_of, plan_changes
 from mdcluster.tools import mdcinspect
 from tests.support.guest_areas import overwrite
@@ -172,8 +174,15 @@ async def test_an_array_without_room_is_not_written(mirror):
     members = tuple(replace(one, data_offset_sectors=end_sectors) for one in mirror.state.members)
     mirror.set_entry(kit.entry(replace(mirror.state, members=members)))
     assert await mirror.write({A: b"blob"}) == (A,)
-    assert await mirror.areas.index(ARRAY) == ({}, True, 0)
+    assert await mirror.areas.index(ARRAY) == ({}, True, 0, True)
     assert not mirror.raw(0).strip(b"\0")
+
+
+async def test_a_pool_without_guests_is_no_blank_area(mirror):
+    assert (await mirror.areas.index(ARRAY)).is_blank
+    await mirror.write({})
+    index = await mirror.areas.index(ARRAY)
+    assert (index.digests, index.is_mirrored, index.is_blank) == ({}, True, False)
 
 
 async def test_an_empty_write_repairs_blobs_and_outdates_those_that_no_member_has(mirror):
@@ -244,6 +253,16 @@ async def test_a_hung_member_keeps_nobody_from_reading_the_other(mirror, monkeyp
     finally:
         returned.set()
         await mirror.members.workers.wait_idle()
+
+
+async def test_an_adoption_finds_the_area_although_one_member_has_no_header(mirror):
+    headers = bytes(layout.HEADER_COPIES * layout.HEADER_BYTES)
+    state = replace(mirror.state, slot_pages=mirror.state.slot_pages + 1)  # as after a shrink
+    overwrite(mirror.paths[0], layout.AREA_OFFSET_BYTES, headers)
+    first, second = (read_plain_member(path, force=True) for path in mirror.paths)
+    second = replace(second, header=replace(second.header, area=area_layout(state)))
+    adopted = plan_adoption([first, second], None).state
+    assert region_of(adopted) == region_of(state) != mirror.region
 
 
 async def test_a_new_array_on_the_same_disks_has_none_of_the_old_blobs(mirror, tmp_path):

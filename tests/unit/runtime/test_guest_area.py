@@ -1,6 +1,7 @@
 """The guest area follows an array's members through their lives, with the real core."""
 
-from contextlib import asynccontextmanager
+import itertools
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from uuid import UUID
@@ -10,7 +11,9 @@ import pytest
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.feature_table import Feature
+from mdcluster.members.disks import guest_areas
 from mdcluster.members.disks.guest_areas import AreaLostError, GuestAreaError
+from mdcluster.members.errors import MembersError
 from mdcluster.members.guest_area import read_copies, region_of
 from mdcluster.metadata.guest_area import Directory, digest_of, encode_directory
 from tests.support.guest_areas import overwrite, owner_of
@@ -108,6 +111,76 @@ async def test_an_unreadable_directory_lets_the_data_recover_and_leaves_no_false
         assert not rig.holds(1, OLD)
         await rig.put(NEW)
         assert await rig.stored() == NEW
+
+
+async def test_a_re_added_member_keeps_its_guests_while_the_source_is_out_of_reach(
+    tmp_path, monkeypatch
+):
+    """If the source never returns, the member's old data and guests are all that is left."""
+    judge, failed_reads = guest_areas.judge_metadata, []
+
+    def judge_without_source(path, expected):
+        if path == rig.images[0]:
+            failed_reads.append(path)
+            raise MembersError(f"{path} does not answer")
+        return judge(path, expected)
+
+    async with mirror_with_a_guest(tmp_path) as rig:
+        await rig.fail(1)
+        await rig.put(NEW)
+        with monkeypatch.context() as patch:
+            patch.setattr(guest_areas, "judge_metadata", judge_without_source)
+            await rig.do(changes.ReAddMember(ARRAY, device(1), rig.images[1]))
+            await wait_until(lambda: len(failed_reads) > 1 or not rig.holds(1, OLD))
+            assert rig.holds(1, OLD) and rig.state_of(1) is MemberState.RECOVERING
+        await rig.until_in_sync(1)
+        await rig.fail(0)
+        assert await rig.stored() == NEW
+
+
+async def test_the_guests_follow_a_grow_a_split_and_a_rejoin(tmp_path):
+    snapshot = str(UUID(int=0x5A))
+    async with mirror_with_a_guest(tmp_path) as rig:
+        size_sectors = rig.state.size_sectors
+        for wanted_sectors in size_sectors // 2, size_sectors:
+            await rig.do(changes.SetSize(ARRAY, wanted_sectors))
+            await wait_until(lambda: rig.state.old_size_sectors is rig.state.resync_sectors is None)
+        await rig.add(2)
+        await rig.do(changes.SetRaidDisks(ARRAY, 3))
+        await rig.until_in_sync(2)
+        await rig.do(changes.SplitMember(ARRAY, device(2), snapshot, "backup", 1))
+        await wait_until(lambda: rig.state.snapshot.ready)
+        await rig.put(NEW)
+        assert rig.holds(2, OLD) and not rig.holds(2, NEW)
+        await rig.do(changes.ReAddMember(ARRAY, device(2), rig.images[2], snapshot=snapshot))
+        await rig.until_in_sync(2)
+        for number in 0, 1:
+            await rig.fail(number)
+        assert await rig.stored() == NEW
+        await rig.do(changes.SetReadonly(ARRAY, on=True))
+        await rig.put(OLD)
+        assert await rig.stored() == OLD
+
+
+@pytest.mark.parametrize("writes_before", [0, 1, 3])
+async def test_a_member_that_fails_during_a_store_returns_with_the_new_blob(
+    tmp_path, monkeypatch, writes_before
+):
+    async with mirror_with_a_guest(tmp_path) as rig:
+        write, numbers = rig.members.access.run_metadata_write, itertools.count()
+
+        async def write_after_failure(*arguments):
+            if next(numbers) == writes_before:
+                await rig.fail(0)
+            return await write(*arguments)
+
+        with monkeypatch.context() as patch, suppress(GuestAreaError):
+            patch.setattr(rig.members.access, "run_metadata_write", write_after_failure)
+            await rig.put(NEW)
+        assert await rig.stored() == NEW
+        await rig.re_add(0)
+        await rig.fail(1)
+        assert await rig.stored() == NEW and not rig.holds(0, OLD)
 
 
 async def test_an_unreadable_blob_is_outdated_on_the_member_that_joins(tmp_path, monkeypatch):
