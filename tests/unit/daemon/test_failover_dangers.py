@@ -14,8 +14,10 @@ from mdcluster.core.model.failover import (
     Volume,
 )
 from mdcluster.daemon.checks.failovers import nested_mounts, unlisted_guests, unstorable_guests
+from mdcluster.failover.guests import sealing
 from mdcluster.failover.guests.bundles import Bundle
 from mdcluster.failover.guests.safeguards import HOOK
+from mdcluster.failover.guests.sealing import NO_LIBRARY, NO_PLACE
 from mdcluster.failover.guests.sets import Stamp, Stamped, StoredSets
 from mdcluster.members.guest_area import region_of
 from tests.support.largest_array import uuid
@@ -107,11 +109,18 @@ def test_stored_guests_that_exceed_the_guest_area(tmp_path, room_blocks, is_dang
     assert [text in one.text for one in found] == [True] * is_danger
 
 
-def test_stored_secrets_whose_key_would_have_no_place_on_luks(tmp_path):
+@pytest.mark.parametrize(
+    ("has_library", "groups", "causes"),
+    [(True, (), [NO_PLACE]), (False, ("vms",), [NO_LIBRARY]), (True, ("vms",), [])],
+)
+def test_stored_secrets_that_could_not_be_sealed(
+    tmp_path, monkeypatch, has_library, groups, causes
+):
+    monkeypatch.setattr(sealing, "has_library", lambda: has_library)
     bundle = Bundle("", guest_xml("web", "/dev/mapper/secret"))
     digest = StoredSets(tmp_path, OUTER.uuid).put({"web": Stamped(Stamp(), bundle)})
-    layers = (Layer(LayerKind.LUKS, "secret"),)
+    layers = Layer(LayerKind.LUKS, "secret"), *(Layer(LayerKind.LVM, one) for one in groups)
     services = Services((Volume(OUTER.uuid, ""),), layers=layers, guests=("web",))
     failover = Failover(FailoverConfig(services), definitions=digest)
     found = unstorable_guests(replace(kit.CLUSTER, failovers=(failover,)), [OUTER], tmp_path)
-    assert any("needs a volume group or a mount on LUKS" in one.text for one in found)
+    assert [x for one in found for x in (NO_PLACE, NO_LIBRARY) if x in one.text] == causes
