@@ -34,7 +34,6 @@ rm -f {IMAGES}/web.overlay
 virsh snapshot-create-as web --disk-only --atomic --no-metadata \
     --diskspec vda,file={IMAGES}/web.overlay --diskspec vdb,snapshot=no --diskspec sda,snapshot=no
 """
-END_OVERLAY = "virsh blockcommit web vda --active --pivot --wait; sync -f /"
 BACKUP = f"""<domainbackup mode='pull'>
 <server name='127.0.0.1' port='10809'/>
 <disks><disk name='vda' type='file'><scratch file='{IMAGES}/efi.scratch'/></disk></disks>
@@ -162,7 +161,7 @@ def leave_an_overlay(hosts, owner):
     """libvirt does not delete the overlay of a finished backup."""
     shell(owner, BEGIN_OVERLAY)
     hosts.verify(owner, DISKS)
-    shell(owner, END_OVERLAY)
+    shell(owner, "virsh blockcommit web vda --active --pivot --wait; sync -f /")
 
 
 def drain(hosts, source, target):
@@ -190,11 +189,13 @@ def take_over_during_a_backup(hosts, owner, survivor):
     recover(hosts)
     shell(survivor, f"mdcadm --failover-move pool {owner.name} --cold", limit_s=2 * LIMIT_S)
     hosts.verify(owner, DISKS)
-    shell(owner, END_OVERLAY)
 
 
 def take_over_after_an_absence(hosts, owner, standby):
-    """The standby boots alone, and has missed an edit and the move of a disk to another volume."""
+    """The standby boots alone, and has missed an edit and the move of a disk to another volume.
+
+    That move also ends web's overlay. AppArmor forbids a commit, since web has started on it.
+    """
     assert not hosts.denials()
     shell(standby, "systemd-run sh -c 'sleep 1; systemctl poweroff'")
     standby.wait_dead(LIMIT_S)

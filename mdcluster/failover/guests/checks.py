@@ -54,8 +54,10 @@ def start_refusal(
     outside the arrays the ones that it last used.
     """
     locator = Locator(files.root, spec, array_names, may_wait=True)
+    # After a takeover, another path for the disk would lose what the guest has written to it.
+    cure = "move the failover to the host where the guest last ran"
     found = chain(
-        () if is_author else _stranded_data(files, domain, locator),
+        () if is_author else _stranded_data(files, domain, locator, cure),
         _host_problems(files, domain, spec, locator),
     )
     return next((one.text for one in found if isinstance(one, Blocker)), None)
@@ -67,7 +69,8 @@ def storage_problems(
     """Yield the problems that a guest's writable data would cause in a takeover, such as an unsafe
     cache mode or a place outside the arrays of `spec`. This blocks."""
     locator = Locator(files.root, spec, array_names)
-    yield from _stranded_data(files, domain, locator)
+    cure = "use /dev/md/ARRAY, or an open volume group or mount on them"
+    yield from _stranded_data(files, domain, locator, cure)
     yield from _unsafe_disks(files, domain, locator)
 
 
@@ -125,9 +128,11 @@ def _writable_disks(domain: Domain) -> Iterator[tuple[str, GuestDisk]]:
     return ((f"the disk {one.target} of {domain.name}", one) for one in disks)
 
 
-def _stranded_data(files: LibvirtFiles, domain: Domain, locator: Locator) -> Iterator[Blocker]:
+def _stranded_data(
+    files: LibvirtFiles, domain: Domain, locator: Locator, disk_cure: str
+) -> Iterator[Blocker]:
     """Yield a problem for all data that the guest writes, and that another host would not get."""
-    name, names = domain.name, "/dev/md/ARRAY, or an open volume group or mount on them"
+    name = domain.name
     for subject, disk in _writable_disks(domain):
         path = path_of(files, disk.images[0])
         location = locator.locate(path) if path else Location.OUTSIDE
@@ -136,11 +141,11 @@ def _stranded_data(files: LibvirtFiles, domain: Domain, locator: Locator) -> Ite
             yield Blocker(f"{subject} is on the network, where no fence protects it; {cure}")
         elif location is Location.OUTSIDE:
             yield Blocker(
-                f"{subject}, {disk.source}, is outside the failover's arrays; use {names}"
+                f"{subject}, {disk.source}, is outside the failover's arrays; {disk_cure}"
             )
         elif location is Location.ON_ARRAYS_HERE:
             cause = "is on the failover's arrays, but has that path only on its present host"
-            yield Blocker(f"{subject}, {disk.source}, {cause}; use {names}")
+            yield Blocker(f"{subject}, {disk.source}, {cause}; {disk_cure}")
     variables = "" if files.variables_file(domain) else domain.variables
     if variables and locator.locate(variables) is not Location.ON_ARRAYS:
         cure = f"move them to {VARIABLES_DIRECTORY}"

@@ -135,7 +135,8 @@ def test_only_a_start_looks_into_the_failovers_file_systems(owner, monkeypatch):
     assert [*checks.file_problems(owner.files, domain, SPEC)] == []
     assert looked_up
     assert not any("images/" in one for one in looked_up)
-    assert "is outside" in checks.start_refusal(owner.files, domain, SPEC, is_author=False)
+    refusal = checks.start_refusal(owner.files, domain, SPEC, is_author=False)
+    assert "is outside" in refusal and refusal.endswith("the host where the guest last ran")
 
 
 def over(source, base):
