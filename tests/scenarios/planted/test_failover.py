@@ -57,6 +57,7 @@ BUGS = {
         lambda x: x.config.services.guests,
         "pool",
     ),
+    "old_settings_end_the_pool": (rules, "keeping_pool", lambda _, services: services, "pool"),
     "an_import_never_ends": (guests, "with_origin", lambda group, *_: group, "pool"),
     "a_crash_outlasts_the_owner": (guests, "without_guest_failures", lambda group: group, "guests"),
     "a_stale_status_counts": (guests, "is_current", lambda *_: True, "guests"),

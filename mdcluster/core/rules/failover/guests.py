@@ -16,6 +16,7 @@ from mdcluster.core.model.failover import (
     GuestNote,
     GuestState,
     GuestStatus,
+    Services,
     ServiceStatus,
 )
 from mdcluster.core.model.feature_table import Feature
@@ -106,6 +107,17 @@ def renumbered(before: Failover, after: Failover) -> Failover:
 def has_guests(failover: Failover) -> bool:
     """Return whether the failover runs guests, or did so before a change that may be undone."""
     return any(x.runs_guests for x in (failover.config.services, failover.former_services) if x)
+
+
+def keeping_pool(failover: Failover, services: Services) -> Services:
+    """Return the failover's new `services`, changed so that they still run its guests.
+
+    A command may have read the settings before another one gave the failover guests.
+    """
+    is_lost = failover.pool is not None and not services.runs_guests
+    return (
+        replace(services, libvirt=True) if is_lost or failover.config.services.libvirt else services
+    )
 
 
 def with_origin(failover: Failover, definitions: str, importer: str = "") -> Failover:

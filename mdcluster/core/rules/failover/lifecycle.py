@@ -22,7 +22,7 @@ from mdcluster.core.model.ids import ArrayId, Incarnation
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
 from mdcluster.core.rules.failover import nesting
-from mdcluster.core.rules.failover.guests import has_guests, renumbered, with_origin
+from mdcluster.core.rules.failover.guests import has_guests, keeping_pool, renumbered, with_origin
 from mdcluster.core.timing import Timing
 
 Arrays = Mapping[ArrayId, ArrayState]
@@ -299,9 +299,9 @@ def nesting_refusal(nested: nesting.Nesting, nodes: Sequence[str], arrays: Array
 def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) -> Failover | Refusal:
     if refusal := settings_refusal(cluster, config, arrays):
         return refusal
-    new = Failover(config)
-    if (old := failover_of(cluster, new.key)) is None:
-        return new
+    if (old := failover_of(cluster, config.services.arrays[0])) is None:
+        return Failover(config)
+    new = Failover(config := replace(config, services=keeping_pool(old, config.services)))
     owner, name = _owner_name(cluster, old), _name_of(new.key, arrays)
     failover = replace(_reconfigured(old, new, owner), failed_change="")
     if not old.ownership or old.config.services == config.services:
