@@ -86,7 +86,7 @@ test-extended: $(READY) ## what CI adds to `make test` (VM=vm: all guests)
 	@$(MAKE) --no-print-directory --jobs 2 extended-simulated extended-real
 
 # The simulator uses the CPU time that the installation, the real daemons and guests spend waiting.
-.PHONY: extended-simulated extended-real
+.PHONY: extended-simulated extended-real walks-fixed
 ALONE := env -u MAKEFLAGS $(MAKE) --no-print-directory JOBS=$(JOBS)
 extended-simulated:
 	nice -n 19 $(ALONE) sim planted SEEDS=200
@@ -94,7 +94,12 @@ extended-simulated:
 
 extended-real:
 	$(ALONE) extended-tools uml-tools
-	$(ALONE) extended copy-walk pool-walk-fixed pairs-fixed kernel-walk-fixed $(or $(VM),vm-fixed) WALK_SEED=1 WALK_STEPS=60
+	$(ALONE) extended kernel-walk-fixed
+	$(ALONE) --jobs 2 --output-sync=recurse walks-fixed $(or $(VM),vm-fixed)
+
+# The simulator has ended by then, and the test hosts leave most of a core free.
+walks-fixed:
+	$(ALONE) copy-walk pool-walk-fixed pairs-fixed WALK_SEED=1 WALK_STEPS=60
 
 # `make test` and `make test-extended` in one. Whatever only computes runs in the time that the rest
 # spends waiting. The simulator's seeds include those of `make check`.

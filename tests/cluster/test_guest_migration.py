@@ -228,7 +228,9 @@ def test_a_stop_of_split_guests_stores_the_last_files_of_both_hosts(cluster, fir
 def test_an_arrived_guest_that_cannot_be_stored_is_reported(cluster):
     split(cluster)
     cluster.libvirt["b"].variables("web").write_bytes(random.Random(1).randbytes(800_000))
-    cluster.until(lambda: "when packed" in cluster.report("--doctor"), "the doctor names it")
+    cluster.until(
+        lambda: "no room for" in " ".join(cluster.report("--doctor").split()), "the doctor names it"
+    )
 
 
 def test_a_migration_shows_its_progress_and_can_be_called_off(cluster):
