@@ -141,7 +141,7 @@ class LinuxHypervisors(Hypervisors):
             assert not counter.repetitions(self.recorder.lines(name)), name
 
     def denials(self):
-        """Return what AppArmor has denied on the hosts that are up, in any of their boots."""
+        """Return what AppArmor has denied on the hosts that are up."""
         search = "journalctl -q _TRANSPORT=audit | grep 'apparmor=.DENIED'"
         hosts = (host for host in self.lab.guests if host.alive)
         lines = (x for host in hosts for x in host.run(search, check=False).out.splitlines())
@@ -150,8 +150,8 @@ class LinuxHypervisors(Hypervisors):
     def avoid_dirty_tracking(self, host):
         """Let this host's guests pause for most of their next migration.
 
-        QEMU 7.2's emulation misses some writes to memory that it has already sent. A Linux guest
-        then crashes or hangs on the target, also after a plain `virsh migrate`.
+        QEMU 7.2's emulation misses some writes to memory that it has already sent. A busy guest
+        then arrives with outdated pages, also in a migration without libvirt.
         """
         for uuid in shell(host, "virsh list --uuid").split():
             shell(host, f"virsh migrate-setmaxdowntime {uuid} {LIMIT_S * 1000}")
