@@ -37,7 +37,7 @@ _TEXT: Final = ""
 """Stands for an element's text where a table has the name of an attribute."""
 
 _CHARACTER_DEVICES: Final = ("serial", "parallel", "console", "channel", "redirdev", "smartcard")
-_CHARACTER_TYPES: Final = "pty null vc spicevmc spiceport qemu-vdagent unix file dev tcp"
+_CHARACTER_TYPES: Final = "pty null vc spicevmc spiceport qemu-vdagent unix file dev tcp udp"
 
 _INDEPENDENT: Final = """
     name uuid genid hwuuid title description metadata memory currentMemory maxMemory
@@ -126,6 +126,7 @@ _UNPORTABLE: Final = (
     "devices/rng/backend[@model='egd']",
     "devices/vsock/cid[@auto='no']",
     "devices/*[@type='tcp']/source[@mode='connect']",
+    "devices/*[@type='udp']/source[@mode='bind']",
     "devices/disk[readonly][@type='network']/source",
     "devices/disk//backingStore[@type='network']/source",
 )
@@ -154,6 +155,8 @@ _TAKEN: Final[Mapping[tuple[str, str], Resource | None]] = {
     ("devices/*[@type='unix']/source", "path"): Resource.FILE,
     ("devices/*[@type='tcp']/source[@mode='bind']", "host"): Resource.ADDRESS,
     ("devices/*[@type='tcp']/source[@mode='bind']", "service"): Resource.PORT,
+    # UDP needs no listener, and every host has this address.
+    ("devices/*[@type='udp']/source[@mode='connect'][@host='127.0.0.1']", "host"): None,
     ("devices/*/log", "file"): Resource.OUTPUT,
     ("devices/console", "tty"): None,
     ("devices/channel/target", "address"): None,

@@ -176,3 +176,12 @@ def test_libvirts_trial_needs_no_advice_from_numad():
     trial = trial_xml(parse_domain(guest_xml("web", "/dev/md/r", extra=placed)))
     assert "<vcpu>1</vcpu>" in trial
     assert "numatune" not in trial
+
+
+@pytest.mark.parametrize(
+    ("mode", "address", "passes"),
+    [("connect", "127.0.0.1", True), ("connect", "logs", False), ("bind", "127.0.0.1", False)],
+)
+def test_a_serial_port_may_send_udp_to_its_own_host(host, mode, address, passes):
+    serial = f"<serial type='udp'><source mode='{mode}' host='{address}' service='7001'/></serial>"
+    assert (not problems(host, serial)) is passes
