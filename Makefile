@@ -11,6 +11,10 @@ PREFIX ?= /opt/mdcluster
 SETTINGS := /etc/mdcluster.toml
 STAGE  := build/stage
 
+NEW_ENOUGH := import sys; sys.exit(sys.version_info < (3, 15))
+CHECK_PYTHON = $(PYTHON) -c '$(NEW_ENOUGH)' \
+	|| { echo 'Python 3.15 or newer is needed: make PYTHON=/path/to/python3.15' >&2; exit 1; }
+
 COMMANDS := mdclusterd mdcadm mdcinspect
 HOST_FILES := $(PYTHON) -B -m mdcluster.hostfiles --root '$(DESTDIR)/'
 # The version in PREFIX, if any. Its interpreter is not asked, as a change of Python breaks that.
@@ -134,7 +138,7 @@ soak-tests: extended-tools $(READY)
 
 coverage: $(READY) ## the branches of mdcluster/core/ that neither SEEDS=1000 nor a scenario reaches
 	@$(BIN)/python -c 'import coverage' 2>/dev/null \
-		|| $(BIN)/pip install --disable-pip-version-check --quiet 'coverage >= 7.6'
+		|| $(BIN)/pip install --disable-pip-version-check --quiet 'coverage >= 7.19'
 	$(BIN)/python -m tests.core_coverage --seeds $(SEEDS) --jobs $(JOBS)
 
 SPREAD := -n $(JOBS) --dist worksteal
@@ -308,11 +312,9 @@ vm-tools: uml-tools ## the tools of the vm tier, likewise
 		mkfs.ocfs2:ocfs2-tools iscsistart:open-iscsi tgtd:tgt
 
 $(READY): setup.cfg pyproject.toml
-	@$(if $(filter python3 /usr/bin/python3,$(PYTHON)),tests/need-tools.sh $(PYTHON):python3-venv)
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed: make PYTHON=python3.12")'
-	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || tests/need-tools.sh ensurepip:python3-venv
+	@$(CHECK_PYTHON)
 	@# A second Python over the first would mix their libraries.
-	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
+	$(BIN)/python -c '$(NEW_ENOUGH)' 2>/dev/null && test -x $(BIN)/pip || $(PYTHON) -m venv --clear $(VENV)
 	@# Compiling every module of every package would take longer than the installation.
 	@PIP_COMPILE=false $(BIN)/pip install --disable-pip-version-check --editable '.[dev]' >$(VENV)/install.log 2>&1 \
 		|| { cat $(VENV)/install.log; exit 1; }

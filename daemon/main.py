@@ -296,7 +296,7 @@ async def _check_addresses(
     return warnings, errors
 
 
-async def _serve(service: "Service") -> int:
+async def _serve(service: Service) -> int:
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGTERM, service.request_stop)
     loop.add_signal_handler(signal.SIGINT, service.request_restart)

@@ -305,7 +305,7 @@ def build_network(
 
 
 def _open_state_dir(
-    owned: AsyncExitStack, settings: Settings, cleanup: "_Cleanup"
+    owned: AsyncExitStack, settings: Settings, cleanup: _Cleanup
 ) -> tuple[NodeId, Store, int]:
     """Lock the state directory. Return the node ID, the journal and the last run's `lease_ms`."""
     lock = StateLock.acquire(settings.paths.state_dir)

@@ -45,7 +45,7 @@ def format_local(time_s: int, pattern: str = "") -> str:
     try:
         local = time.localtime(time_s)
         return time.strftime(pattern, local) if pattern else time.asctime(local)[:24]
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return str(time_s)
 
 

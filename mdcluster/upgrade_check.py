@@ -63,7 +63,7 @@ def configured_path(settings_file: Path, name: str) -> Path:
     """Read one of `[paths]`, even from settings that this version rejects."""
     try:
         return Path(tomllib.loads(settings_file.read_text("utf-8-sig"))["paths"][name])
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return Path(getattr(Paths(), name))
 
 
@@ -75,7 +75,7 @@ def daemon_status(run_dir: Path) -> dict[str, Any]:
             daemon.connect(str(run_dir / "control.sock"))
             daemon.sendall(b'{"id": 1, "verb": "status", "args": {}}\n')
             return dict(json.loads(replies.readline())["data"])
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return {}
 
 

@@ -89,7 +89,7 @@ class NbdClient:
             stream.close()
             why = str(error) or type(error).__name__
             raise NbdConnectError(f"no NBD session on {path}, export {export!r}: {why}") from error
-        except (NbdConnectError, asyncio.CancelledError):
+        except NbdConnectError, asyncio.CancelledError:
             stream.close()
             raise
 

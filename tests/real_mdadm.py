@@ -5,7 +5,6 @@ import shutil
 import subprocess
 from collections.abc import Callable
 from functools import cache
-from typing import TypeVar
 
 import pytest
 
@@ -14,13 +13,11 @@ from tests.timings import TIMEOUT_S
 
 MDADM = shutil.which("mdadm", path="/usr/sbin:/sbin:/usr/local/sbin:/usr/bin")
 
-_Test = TypeVar("_Test", bound=Callable[..., object])
 
-
-def needs_mdadm(test: _Test) -> _Test:
+def needs_mdadm[Test: Callable[..., object]](test: Test) -> Test:
     """Give a test the `mdadm` marker, and skip the test if mdadm is not installed."""
     installed = pytest.mark.skipif(MDADM is None, reason="mdadm is not installed here")
-    marked: _Test = pytest.mark.mdadm(installed(test))
+    marked: Test = pytest.mark.mdadm(installed(test))
     return marked
 
 

@@ -70,7 +70,7 @@ def _unpack(target, commit):
     command = ["git", "-C", ROOT, "archive", commit, "mdcluster", "daemon", "tools"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip(
             f"this copy has no git history with {commit}, so no upgrade is run; "
             "tests/unit/releases/test_released_formats.py still opens that release's stored formats"

@@ -51,7 +51,7 @@ class Terminal:
             os.execvpe(command[0], list(command), around)
         self.initial_attributes = _default_attributes()
 
-    def __enter__(self) -> "Terminal":
+    def __enter__(self) -> Terminal:
         return self
 
     def __exit__(

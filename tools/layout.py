@@ -33,7 +33,7 @@ def terminal_width(stream: TextIO) -> int:
     """Return the columns of the stream's terminal, or 0 if it has none."""
     try:
         return os.get_terminal_size(stream.fileno()).columns or _DEFAULT_COLUMNS
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return 0
 
 

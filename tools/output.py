@@ -77,7 +77,7 @@ class Output:
         try:
             poll = select.poll()
             poll.register(self.out, select.POLLERR)
-        except (OSError, ValueError):  # The stream has no file descriptor.
+        except OSError, ValueError:  # The stream has no file descriptor.
             return True
         return not any(found & select.POLLERR for _, found in poll.poll(0))
 

@@ -14,10 +14,10 @@ jobs:
     timeout-minutes: 30
     # Some tests compare our output with that of Debian 12's mdadm.
     container:
-      image: debian:12
+      image: python:3.15-slim-bookworm
       options: --init
     steps:
-      - run: apt-get update -qq && apt-get install -qq -y git make procps python3-venv xz-utils
+      - run: apt-get update -qq && apt-get install -qq -y git make procps python3 xz-utils
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the upgrade tests install earlier releases from the history

@@ -71,7 +71,7 @@ class TemporaryBindMount:
         with suppress(BlockingIOError, BrokenPipeError):
             os.write(self._child.stdin.fileno(), b"\n")
 
-    def _on_child_exit(self, child: "subprocess.Popen[bytes]") -> None:
+    def _on_child_exit(self, child: subprocess.Popen[bytes]) -> None:
         assert child.stderr is not None
         # The child ran long enough for its mount to have worked, so reset the backoff.
         if time.monotonic() - self._child_started_s > KEEPALIVE_TIMEOUT_S:
@@ -98,7 +98,7 @@ class TemporaryBindMount:
             log.error("%s may still be bound over %s: umount it", self.file, self._target)
 
     @staticmethod
-    def _close_pipes(child: "subprocess.Popen[bytes]") -> None:
+    def _close_pipes(child: subprocess.Popen[bytes]) -> None:
         for pipe in (child.stdin, child.stdout, child.stderr):
             if pipe is not None:
                 with suppress(OSError):

@@ -25,7 +25,7 @@ class CpuTicks(NamedTuple):
     other_programs: float  # all user time except this daemon's
     daemon: float = 0
 
-    def was_scarce_since(self, before: "CpuTicks") -> bool:
+    def was_scarce_since(self, before: CpuTicks) -> bool:
         total = self.total - before.total
         left = total - (self.daemon - before.daemon)
         least = max(NEGLIGIBLE_CPU_SHARE * left, _NOISE_SHARE * total)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ARRAYS_MAX, DeviceId
@@ -25,7 +25,6 @@ from mdcluster.scheduling.workers import IoTimeoutError, Workers
 log = logging.getLogger("mdcluster.daemon")
 
 PERIOD_S: Final = 10.0
-T = TypeVar("T")
 
 
 class CacheKeeper:
@@ -85,7 +84,7 @@ class CacheKeeper:
             if multipathd.run("reload", "map", name):
                 self._reloaded_maps.add(path)
 
-    async def _call(self, device: Path, call: Callable[[], T]) -> T:
+    async def _call[T](self, device: Path, call: Callable[[], T]) -> T:
         return await self._workers.run(str(device), members.WRITES_WAIT_MS, call)
 
 

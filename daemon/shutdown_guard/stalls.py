@@ -8,7 +8,7 @@ from collections.abc import Hashable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from mdcluster.host.access import HostAccess
 from mdcluster.host.blockdev import read_attribute
@@ -16,8 +16,6 @@ from mdcluster.host.processes import entries, stat_fields, uninterruptible_tasks
 from mdcluster.md.kernel.abandon import blocks_io
 from mdcluster.md.kernel.linux.sysfs import ArrayDir
 from mdcluster.md.results import DriverError
-
-K = TypeVar("K")
 
 HELD_IO_TIMEOUT_S: Final = 30.0
 """How long a shutdown waits for the storage or the quorum to return."""
@@ -34,7 +32,7 @@ class Stalls:
     stuck_pids: frozenset[int]
 
 
-class _Standstills(Generic[K]):
+class _Standstills[K]:
     def __init__(self) -> None:
         self._since_s: dict[tuple[K, Hashable], float] = {}
 

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.control.storage_test import (
     AREA_MIB,
@@ -34,11 +34,10 @@ from mdcluster.members.discovery.disks import stable_name
 from mdcluster.metadata.device import DeviceReader, open_direct
 from mdcluster.scheduling.threads import start_call
 
-T = TypeVar("T")
 IO_TIMEOUT_S: Final = 40
 
 
-def on_each(paths: Iterable[str], call: Callable[[str], T]) -> dict[str, T | Exception]:
+def on_each[T](paths: Iterable[str], call: Callable[[str], T]) -> dict[str, T | Exception]:
     """Return each path's result or error. The calls are parallel, since any of them may hang."""
     silent = StorageTestError(f"no answer within {IO_TIMEOUT_S} s")
 

@@ -4,7 +4,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from mdcluster.scheduling.clock import boottime_ms
 
@@ -13,26 +13,24 @@ log = logging.getLogger("mdcluster.daemon")
 SHORT_PERIOD_MS: Final = 10_000
 PERIOD_MAX_MS: Final = 60_000
 _CPU_SHARE: Final = 0.005
-_Input = TypeVar("_Input")
-_Result = TypeVar("_Result")
 
 
-class PeriodicCheck(Generic[_Input, _Result]):
+class PeriodicCheck[Input, Result]:
     """Runs `check` when the value of `subject` changes, and `period_ms(result)` after the last run.
     A check that takes much CPU time runs less often, but at least every `period_max_ms`."""
 
     def __init__(
         self,
-        subject: Callable[[], _Input],
-        check: Callable[[_Input], Awaitable[_Result]],
-        period_ms: Callable[[_Result], int] = lambda _: PERIOD_MAX_MS,
+        subject: Callable[[], Input],
+        check: Callable[[Input], Awaitable[Result]],
+        period_ms: Callable[[Result], int] = lambda _: PERIOD_MAX_MS,
         period_max_ms: int = PERIOD_MAX_MS,
     ) -> None:
         self._period_max_ms = period_max_ms
         self._subject, self._check, self._period_ms = subject, check, period_ms
-        self.result: _Result | None = None
+        self.result: Result | None = None
         self.checked_ms = 0
-        self._checked_subject: _Input | None = None
+        self._checked_subject: Input | None = None
         self._due_ms = 0
         self._running: asyncio.Task[None] | None = None
         self._queued: asyncio.Task[None] | None = None

@@ -47,7 +47,7 @@ def local_hosts(hosts: Iterable[str]) -> frozenset[str]:
 def _is_local(host: str, local: frozenset[str]) -> bool:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     texts = {str(entry[4][0]).partition("%")[0] for entry in found}
     return any(text in local or ipaddress.ip_address(text).is_loopback for text in texts)

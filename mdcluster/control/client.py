@@ -9,7 +9,7 @@ import errno
 import os
 import time
 from collections.abc import Callable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.control import errors, protocol
 from mdcluster.control.json_records import from_json
@@ -23,7 +23,6 @@ RECONNECT_TIMEOUT_S = 60.0
 WAIT_VERB_TIMEOUT_FACTOR = 10
 """`mdcadm --wait` tries to reconnect this many times longer, since it may have run for days."""
 
-T = TypeVar("T")
 ProgressCallback = Callable[[protocol.Reply], None]
 
 
@@ -81,7 +80,7 @@ class Client:
         self._buffer = bytearray()
         self._last_id = protocol.NO_ID
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -93,7 +92,7 @@ class Client:
         self._socket = None
         self._buffer.clear()
 
-    def query(
+    def query[T](
         self, verb: Verb, args: Args, data: type[T], progress: ProgressCallback | None = None
     ) -> T:
         """Send a request, and return the data of its final reply as an instance of `data`."""

@@ -49,6 +49,6 @@ def _process_credentials(pid: int, uid: int) -> Credentials:
     try:
         with open(f"/proc/{pid}/loginuid") as file:
             login_uid = int(file.read())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         login_uid = _LOGIN_UID_UNSET
     return Credentials(uid, uid if login_uid == _LOGIN_UID_UNSET else login_uid)

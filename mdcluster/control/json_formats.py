@@ -5,35 +5,33 @@ Unlike a record's fields, the texts and lists here have no size limit of their o
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import from_json, to_json
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
-class JsonFormat(Generic[T]):
+class JsonFormat[T]:
     """Converts between a type and parsed JSON. `read` validates, and raises `ProtocolError`."""
 
     read: Callable[[object], T]
     write: Callable[[T], object]
 
 
-def record(kind: type[T]) -> JsonFormat[T]:
+def record[T](kind: type[T]) -> JsonFormat[T]:
     """Return the format of a record. The fields that a later release has added are ignored."""
     return JsonFormat(lambda raw: from_json(kind, raw, kind.__name__, strict=False), to_json)
 
 
-def optional(inner: JsonFormat[T]) -> JsonFormat[T | None]:
+def optional[T](inner: JsonFormat[T]) -> JsonFormat[T | None]:
     return JsonFormat(
         lambda raw: None if raw is None else inner.read(raw),
         lambda value: None if value is None else inner.write(value),
     )
 
 
-def keyed(key: str, inner: JsonFormat[T]) -> JsonFormat[T]:
+def keyed[T](key: str, inner: JsonFormat[T]) -> JsonFormat[T]:
     """Return the format of a value that is wrapped in an object with one key."""
 
     def read(raw: object) -> T:

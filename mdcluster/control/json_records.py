@@ -9,7 +9,7 @@ from collections.abc import Callable
 from enum import StrEnum
 from functools import cache
 from inspect import signature
-from typing import Any, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, get_args, get_origin, get_type_hints
 
 from mdcluster.control.errors import ProtocolError
 
@@ -18,7 +18,6 @@ ITEMS_MAX = 4096
 INT_MAX = (1 << 64) - 1
 """The largest accepted integer. Sector numbers need all 64 unsigned bits."""
 
-T = TypeVar("T")
 _field_types: Callable[[type], dict[str, Any]] = cache(get_type_hints)
 
 _TYPE_NAMES = {bool: "true or false", int: "an integer", float: "a number", str: "a string"}
@@ -38,7 +37,7 @@ def to_json(value: Any, *, omit_defaults: bool = False) -> Any:
     return value
 
 
-def from_json(cls: type[T], raw: object, where: str, *, strict: bool = True) -> T:
+def from_json[T](cls: type[T], raw: object, where: str, *, strict: bool = True) -> T:
     """Build a `cls` from parsed JSON, or raise a ProtocolError that names the invalid field.
 
     `strict` refuses unknown keys, so that no part of a request is silently ignored. Replies are

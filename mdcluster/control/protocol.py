@@ -62,7 +62,7 @@ class Reply(NamedTuple):
         return refusal_texts.parse_refusal(self.code, self.text, self.cures)
 
     @classmethod
-    def refusing(cls, id: int, refusal: Refusal) -> "Reply":
+    def refusing(cls, id: int, refusal: Refusal) -> Reply:
         return cls(id, ReplyState.REFUSED, str(refusal), None, str(refusal.code), refusal.cures)
 
 

@@ -254,7 +254,7 @@ class _Client:
                 while not (self._output_queue.empty() or transport.is_closing()):
                     self._writer.write(self._output_queue.get_nowait())
                 await self._writer.drain()
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             transport.abort()
         self._writer.close()
 

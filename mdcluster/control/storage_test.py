@@ -73,7 +73,7 @@ class StorageTestStep(NamedTuple):
 def decode_step(text: str) -> StorageTestStep:
     try:
         return from_json(StorageTestStep, json.loads(text), "step")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise StorageTestError("step: expected JSON") from None
 
 

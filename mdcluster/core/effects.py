@@ -392,7 +392,7 @@ class ClientReply:
     refusal: Refusal | None = None
 
     @classmethod
-    def refusing(cls, proposal: str, refusal: Refusal) -> "ClientReply":
+    def refusing(cls, proposal: str, refusal: Refusal) -> ClientReply:
         return cls(proposal, ReplyState.REFUSED, str(refusal), refusal=refusal)
 
     @property

@@ -51,7 +51,7 @@ class ProcessLock:
         self._mapping = mapping
 
     @classmethod
-    def acquire(cls, lock_dir: Path, incarnation: Incarnation) -> "ProcessLock":
+    def acquire(cls, lock_dir: Path, incarnation: Incarnation) -> ProcessLock:
         """Take the lock without blocking, and append `incarnation` to the lock file.
 
         The file has mode 0600, because any user who could open it could keep a daemon from

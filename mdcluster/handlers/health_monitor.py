@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.server import ReplySink
@@ -35,7 +35,6 @@ HEALTH_CHECK_CPU_SHARE: Final = 0.002
 """The largest share of an idle daemon's time that the periodic health check may take."""
 HEALTH_INTERVAL_MAX_S: Final = PEER_WAITS_EXPIRY_S / 3
 """The longest interval between health checks. Peers forget problems that are not repeated."""
-_Report = TypeVar("_Report", ClusterStatus, WhyData)
 
 
 class HealthMonitor:
@@ -166,7 +165,9 @@ def _ratings(reports: Mapping[ArrayId, health.HealthReport]) -> dict[ArrayId, He
     return {array: one.health for array, one in reports.items() if one.problems}
 
 
-def with_paths_in_advice(report: _Report, paths: Mapping[DeviceId, str]) -> _Report:
+def with_paths_in_advice[Report: (ClusterStatus, WhyData)](
+    report: Report, paths: Mapping[DeviceId, str]
+) -> Report:
     """Nodes exchange advice with UUIDs, since a path may lead to another disk on another node. So
     this comes last. `cures` keeps the UUIDs, as does the command for a disk that is not here."""
 

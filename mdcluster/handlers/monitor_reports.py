@@ -57,5 +57,5 @@ class MonitorReports:
 def _decode(text: str) -> MonitorReport:
     try:
         return from_json(MonitorReport, json.loads(text), "report", strict=False)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ProtocolError("report: expected JSON") from None

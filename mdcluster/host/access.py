@@ -5,13 +5,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 from mdcluster.host.blockdev import read_attribute
 from mdcluster.host.programs import output_of
 from mdcluster.scheduling.threads import start_call
-
-T = TypeVar("T")
 
 READ_WAIT_S: Final = 2.0
 
@@ -37,7 +35,7 @@ class HostAccess:
     def sys(self) -> Path:
         return self.root / "sys"
 
-    def try_read(self, path: Path, read: Callable[[Path], T]) -> T | None:
+    def try_read[T](self, path: Path, read: Callable[[Path], T]) -> T | None:
         """Make a call that could wait for held I/O. Return None if it fails or hangs."""
 
         def attempt() -> T | None:

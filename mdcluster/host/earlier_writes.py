@@ -73,7 +73,7 @@ def device_subject(number: int) -> str:
 def _is_locked(fd: int, offset: int, length: int) -> bool:
     try:
         fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB, length, offset)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return True
     fcntl.lockf(fd, fcntl.LOCK_UN, length, offset)
     return False

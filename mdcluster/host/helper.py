@@ -19,11 +19,10 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar, TypeVarTuple, cast
+from typing import Any, Final, TypeVarTuple, cast
 
 from mdcluster.host import earlier_writes, syscalls
 
-T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 IDLE_CHANNELS_MAX: Final = 16
@@ -150,7 +149,7 @@ def raise_if_stopping() -> None:
         raise OSError(errno.ECANCELED, "the daemon is stopping")
 
 
-def call(function: Callable[[*Ts], T], *arguments: *Ts, writes_to: Iterable[str] = ()) -> T:
+def call[*Ts, T](function: Callable[[*Ts], T], *arguments: *Ts, writes_to: Iterable[str] = ()) -> T:
     """Run a function of `syscalls.py` in the helper process, if any. It may raise OSError.
     `writes_to` names the subjects of a write that the next daemon must know of."""
     if not _helpers:
@@ -158,7 +157,7 @@ def call(function: Callable[[*Ts], T], *arguments: *Ts, writes_to: Iterable[str]
     return cast("T", _helpers[0].call(function.__name__, arguments, None, writes_to))
 
 
-def call_on(
+def call_on[*Ts, T](
     function: Callable[[int, *Ts], T], fd: int, *arguments: *Ts, writes_to: Iterable[str] = ()
 ) -> T:
     """Like `call`, for a function whose first argument is one of this process's descriptors."""

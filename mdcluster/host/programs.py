@@ -55,5 +55,5 @@ def output_of(*command: str) -> str:
     try:
         process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         return process.communicate(timeout=OUTPUT_WAIT_S)[0].decode(errors="replace")
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""

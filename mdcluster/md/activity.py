@@ -19,7 +19,7 @@ class RequestCounts:
     def note_failure(self, error: str) -> None:
         self.failed, self.error = self.failed + 1, error
 
-    def copy(self) -> "RequestCounts":
+    def copy(self) -> RequestCounts:
         return RequestCounts([*self.completed], [*self.in_flight], self.failed, self.error)
 
 

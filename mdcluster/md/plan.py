@@ -377,6 +377,6 @@ async def _start(driver: Driver, step: Start, before_run: BeforeRunHook) -> None
     try:
         await before_run(step.state.uuid)
         await driver.run(step.state.uuid)
-    except (MdclusterError, OSError):
+    except MdclusterError, OSError:
         await driver.stop(step.state.uuid, force=True)
         raise

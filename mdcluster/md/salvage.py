@@ -8,7 +8,7 @@ committed state lists as unreadable. Anywhere else the same bytes are applicatio
 
 import errno
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import SCRUB_KINDS, SyncKind
@@ -19,7 +19,6 @@ PAGE_SECTORS: Final = 8
 MEDIUM_ERRORS: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ)
 """The errors that a read of a bad sector returns while the rest of the disk still works."""
 _ALL_SECTORS: Final = ((0, 1 << 64),)
-T = TypeVar("T")
 
 
 class PartialRead(bytes):
@@ -28,13 +27,13 @@ class PartialRead(bytes):
     failed_ranges: Ranges = ()
 
     @classmethod
-    def all_poison(cls, lo_sectors: int, hi_sectors: int) -> "PartialRead":
+    def all_poison(cls, lo_sectors: int, hi_sectors: int) -> PartialRead:
         self = cls(poison(lo_sectors, hi_sectors))
         self.failed_ranges = ((lo_sectors, hi_sectors),)
         return self
 
     @classmethod
-    def joined(cls, parts: Sequence[bytes]) -> "PartialRead":
+    def joined(cls, parts: Sequence[bytes]) -> PartialRead:
         self = cls(b"".join(parts))
         self.failed_ranges = ranges.union(*map(failed_ranges, parts))
         return self
@@ -101,7 +100,7 @@ def salvage(
     )
 
 
-def choose_copy(
+def choose_copy[T](
     versions: Sequence[T | None], *, by_majority: bool, trusted: int | None
 ) -> T | None:
     """Return the version of a sector to keep, by the rules of `salvage`. None is unreadable."""

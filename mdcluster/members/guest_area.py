@@ -148,7 +148,7 @@ def erase_guest_area(
         if not any(copies) or (keep and any(read_copies(gated.path, region, keep))):
             return
         reserved_blocks = max(one.reserved_blocks for one in copies if one)
-    except (DeviceError, NewerFormatError):
+    except DeviceError, NewerFormatError:
         reserved_blocks = region.block_count
     zero_blocks(gated, region, [Extent(0, reserved_blocks)])
     gated.write(region.start_bytes, bytes(DIRECTORY_COPIES * DIRECTORY_BYTES))

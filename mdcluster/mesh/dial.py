@@ -51,7 +51,7 @@ class MeshCallbacks(Protocol):
         """The size limits and timeouts of connections."""
 
     @property
-    def context(self) -> "zmq.Context[zmq.Socket[bytes]]":
+    def context(self) -> zmq.Context[zmq.Socket[bytes]]:
         """The ZeroMQ context in which sockets are created."""
 
     def supersede(self, greeting: Greeting) -> None:

@@ -45,7 +45,7 @@ class IncomingConnection:
 
     dialled = False
 
-    def __init__(self, listener: "MeshListener", fd: int) -> None:
+    def __init__(self, listener: MeshListener, fd: int) -> None:
         self.fd = fd
         self.ends: tuple[Endpoint, Endpoint] = endpoints_of(fd)
         self.stage = HandshakeStage.NEW

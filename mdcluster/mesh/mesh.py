@@ -246,7 +246,7 @@ class Mesh:
             for link in peer.links
         ]
 
-    def _spawn(self, work: Callable[[], Awaitable[None]], name: str) -> "asyncio.Task[None]":
+    def _spawn(self, work: Callable[[], Awaitable[None]], name: str) -> asyncio.Task[None]:
         task = start_monitor(f"mesh {name}", work)
         self._running_tasks.add(task)
         task.add_done_callback(self._running_tasks.discard)

@@ -65,7 +65,7 @@ async def _is_remote(host: str) -> bool:
 
 
 def _look_up(
-    host: str, loop: asyncio.AbstractEventLoop, answer: "asyncio.Future[tuple[str, ...]]"
+    host: str, loop: asyncio.AbstractEventLoop, answer: asyncio.Future[tuple[str, ...]]
 ) -> None:
     error: OSError | None = None
     hosts: tuple[str, ...] = ()

@@ -55,7 +55,7 @@ class Session(Protocol):
     """An established connection: each node has sent its HELLO frame and accepted the other's."""
 
     @property
-    def link(self) -> "Link":
+    def link(self) -> Link:
         """The network path that this connection uses."""
 
     @property
@@ -116,7 +116,7 @@ class LinkStatus:
 class Link:
     """One network path to a peer, between the addresses at `index` in the two nodes' lists."""
 
-    def __init__(self, peer: "Peer", index: int) -> None:
+    def __init__(self, peer: Peer, index: int) -> None:
         self.peer = peer
         self.index = index
         self.session: Session | None = None
@@ -219,7 +219,7 @@ class Peer:
         return up
 
     @property
-    def first_session(self) -> "Session | None":
+    def first_session(self) -> Session | None:
         return next((link.session for link in self.links if link.session is not None), None)
 
     def has_address(self, host: str) -> bool:

@@ -19,7 +19,7 @@ class ZapHandler:
     """Authenticates the clients of all listeners in `context` by calling `allow(key, host)`."""
 
     def __init__(
-        self, context: "zmq.Context[zmq.Socket[bytes]]", is_key_allowed: Callable[[str, str], bool]
+        self, context: zmq.Context[zmq.Socket[bytes]], is_key_allowed: Callable[[str, str], bool]
     ) -> None:
         self._is_key_allowed = is_key_allowed
         self._pump = SocketPump(context.socket(zmq.ROUTER), 0, self)

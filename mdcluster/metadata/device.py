@@ -17,7 +17,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 from uuid import uuid4
 
 from mdcluster.host import disk_io
@@ -34,7 +34,6 @@ REREAD_PAUSE_S: Final = 0.001
 
 REUSED_BUFFER_BYTES: Final = 64 * 1024
 
-T = TypeVar("T")
 _per_thread = threading.local()
 
 _NO_DIRECT_IO_ERRNOS: Final = (errno.EINVAL, errno.EOPNOTSUPP)
@@ -189,14 +188,16 @@ class DeviceReader(_Device):
             self._read_hash.update(piece)
         return piece
 
-    def read_stable(self, read: Callable[[], T]) -> T:
+    def read_stable[T](self, read: Callable[[], T]) -> T:
         """Repeat `read` until two runs read the same bytes, or raise `UnstableReadError`."""
         result, unstable = self.try_read_stable(read)
         if unstable is not None:
             raise unstable
         return result
 
-    def try_read_stable(self, read: Callable[[], T]) -> tuple[T, errors.UnstableReadError | None]:
+    def try_read_stable[T](
+        self, read: Callable[[], T]
+    ) -> tuple[T, errors.UnstableReadError | None]:
         """Repeat `read` until two consecutive runs read equal bytes, to exclude a concurrent write.
 
         Return the last result, together with an error if no two of `READ_ATTEMPTS` runs agreed.
@@ -216,7 +217,7 @@ class DeviceReader(_Device):
         )
         return result, unstable
 
-    def _read_and_hash(self, read: Callable[[], T]) -> tuple[T, bytes]:
+    def _read_and_hash[T](self, read: Callable[[], T]) -> tuple[T, bytes]:
         self._read_hash = hashlib.sha256()
         try:
             return read(), self._read_hash.digest()

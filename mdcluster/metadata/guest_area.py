@@ -73,7 +73,7 @@ class Directory:
     def blocks(self) -> set[int]:
         return {block for one in self.guests.values() for block in one.blocks}
 
-    def outdating(self, guests: Iterable[str]) -> "Directory":
+    def outdating(self, guests: Iterable[str]) -> Directory:
         return replace(self, guests={**self.guests, **dict.fromkeys(guests, OUTDATED)})
 
 
@@ -153,7 +153,7 @@ def decode_directory(raw: bytes, location: errors.DeviceLocation) -> tuple[Direc
         raise errors.NewerFormatError(location, what, "upgrade mdcluster")
     try:
         guests = dict(_decode_entries(raw[_HEADER.size : end], count))
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         raise errors.DamagedError(location, "the guests' directory is inconsistent") from None
     directory = Directory(generation, guests, reserved, bool(flags & _FLAG_LOST))
     return directory, Owner(UUID(bytes=cluster), UUID(bytes=array))

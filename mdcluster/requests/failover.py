@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.control.verbs import ArrayModeArgs, FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
 from mdcluster.core.model.array import ArrayState
@@ -33,7 +33,6 @@ MODE_BY_VERB: Final = {
 }
 FAILOVER_VERBS: Final = (Verb.FAILOVER, Verb.FAILOVER_MOVE, *MODE_BY_VERB, Verb.DRAIN, Verb.UNDRAIN)
 AnyFailoverArgs = FailoverArgs | FailoverMoveArgs | ArrayModeArgs | NodeArgs
-_T = TypeVar("_T")
 
 
 def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> FailoverChange:
@@ -172,7 +171,7 @@ def _takes_stack_for_guests(args: FailoverArgs, old: Services, found: StorageSta
     return _names_guests(args) and args.mount is None and is_open and is_bare
 
 
-def _given(new: _T | None, old: _T) -> _T:
+def _given[T](new: T | None, old: T) -> T:
     return old if new is None else new
 
 

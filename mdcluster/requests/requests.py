@@ -509,7 +509,7 @@ class RequestBuilder:
                 if why := await self._detector.why_not_use(seen, Code.INVALID):
                     raise RequestError(why)
 
-    BUILDERS: Final[Mapping[Verb, Callable[["RequestBuilder", Verb, Any], Awaitable[Changes]]]] = {
+    BUILDERS: Final[Mapping[Verb, Callable[[RequestBuilder, Verb, Any], Awaitable[Changes]]]] = {
         Verb.CREATE: _create,
         Verb.ADOPT: _adopt,
         Verb.RELEASE: _release,

@@ -5,7 +5,7 @@ A peer may run the previous release, so a call's name and formats must stay as t
 
 import json
 from collections.abc import Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from mdcluster.control.checkup import Checkup, Diagnostics
 from mdcluster.control.json_formats import (
@@ -31,8 +31,6 @@ from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime.remote import ArgumentFormat, RemoteCall
 
-T = TypeVar("T")
-
 
 class WriteRequest(NamedTuple):
     array: ArrayId
@@ -45,7 +43,7 @@ class ChangesPart(NamedTuple):
     offset_bytes: int
 
 
-def _as_json(kind: type[T]) -> ArgumentFormat[T]:
+def _as_json[T](kind: type[T]) -> ArgumentFormat[T]:
     return ArgumentFormat(
         lambda text: from_json(kind, json.loads(text), kind.__name__, strict=False),
         lambda value: json.dumps(to_json(value)),

@@ -10,7 +10,7 @@ import logging
 import secrets
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
-from typing import ClassVar, Generic, TypeVar
+from typing import ClassVar
 
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_formats import JsonFormat
@@ -28,12 +28,9 @@ RESULT_MAX_BYTES = LINE_MAX_BYTES * 3 // 4
 CONCURRENT_CALLS_MAX = 64
 """The limit for each caller, since all nodes that join arrays ask the same node at once."""
 
-A = TypeVar("A")
-R = TypeVar("R")
-
 
 @dataclass(frozen=True)
-class ArgumentFormat(Generic[A]):
+class ArgumentFormat[A]:
     """Converts between a call's argument and the text on the wire.
 
     `read` raises ValueError or `MdclusterError` if the text is invalid.
@@ -44,7 +41,7 @@ class ArgumentFormat(Generic[A]):
 
 
 @dataclass(frozen=True)
-class RemoteCall(Generic[A, R]):
+class RemoteCall[A, R]:
     name: str
     argument: ArgumentFormat[A]
     result: JsonFormat[R]
@@ -78,22 +75,26 @@ class RemoteCalls:
         self._pending: dict[tuple[NodeId, int], asyncio.Future[CallReply]] = {}
         self._serving_tasks: dict[NodeId, set[asyncio.Task[None]]] = {}
 
-    def serve(self, call: RemoteCall[A, R], handler: Callable[[NodeId, A], Awaitable[R]]) -> None:
+    def serve[A, R](
+        self, call: RemoteCall[A, R], handler: Callable[[NodeId, A], Awaitable[R]]
+    ) -> None:
         """Answer `call` with `handler`, which gets the caller's ID and may raise MdclusterError."""
 
         async def handle(caller: NodeId, text: str) -> object:
             try:
                 argument = call.argument.read(text)
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 raise MdclusterError("it cannot read the request") from None
             return call.result.write(await handler(caller, argument))
 
         self._handlers[call.name] = handle
 
-    def stop_serving(self, call: RemoteCall[A, R]) -> None:
+    def stop_serving[A, R](self, call: RemoteCall[A, R]) -> None:
         self._handlers.pop(call.name, None)
 
-    async def call(self, node: NodeId, call: RemoteCall[A, R], argument: A, deadline_s: float) -> R:
+    async def call[A, R](
+        self, node: NodeId, call: RemoteCall[A, R], argument: A, deadline_s: float
+    ) -> R:
         """Make a call on any node, even this one. Return its result, or raise MdclusterError."""
         request = CallRequest(secrets.randbits(62), call.name, call.argument.write(argument))
         try:
@@ -105,11 +106,11 @@ class RemoteCalls:
             return call.result.read(json.loads(b"".join(reply.chunks)))
         except TimeoutError:
             cause = f"its daemon did not answer within {deadline_s:g} s"
-        except (ValueError, RecursionError, ProtocolError):
+        except ValueError, RecursionError, ProtocolError:
             cause = "its answer cannot be read"
         raise MdclusterError(Refusal(Code.PREPARE_FAILED, cause))
 
-    async def call_each(
+    async def call_each[A, R](
         self, nodes: Iterable[NodeId], call: RemoteCall[A, R], argument: A, deadline_s: float
     ) -> list[R]:
         """Make a call on several nodes at once, and return the results of those that answer."""

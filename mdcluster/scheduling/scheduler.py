@@ -144,7 +144,7 @@ class Scheduler:
             self._wake_timer_thread()
             self._is_ticking = True
 
-    def _start_thread(self) -> "SimpleQueue[ScheduledJob]":
+    def _start_thread(self) -> SimpleQueue[ScheduledJob]:
         inbox: SimpleQueue[ScheduledJob] = SimpleQueue()
         threading.Thread(target=self._work, args=(inbox,), name="job", daemon=True).start()
         return inbox
@@ -192,7 +192,7 @@ class Scheduler:
 
     # --- threads -----------------------------------------------------------------------------
 
-    def _work(self, inbox: "SimpleQueue[ScheduledJob]") -> None:
+    def _work(self, inbox: SimpleQueue[ScheduledJob]) -> None:
         while (job := self._receive(inbox)) is not None:
             if turn := self._turns.get(job):
                 turn.thread_id = threading.get_ident()
@@ -212,7 +212,7 @@ class Scheduler:
                 return
             del job  # An idle thread must not keep the last call's result and caller alive.
 
-    def _receive(self, inbox: "SimpleQueue[ScheduledJob]") -> ScheduledJob | None:
+    def _receive(self, inbox: SimpleQueue[ScheduledJob]) -> ScheduledJob | None:
         try:
             return inbox.get(timeout=IDLE_S)
         except Empty:

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from contextvars import copy_context
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 from weakref import WeakKeyDictionary
 
 from mdcluster.core.backoff import doubled
@@ -34,7 +34,6 @@ since most rounds of a monitor find nothing to do."""
 _FAILING_AFTER_CRASHES: Final = 2
 
 OnCrash = Callable[[BaseException], None]
-T = TypeVar("T")
 
 
 class Kind(Enum):
@@ -68,14 +67,14 @@ def start_monitor(name: str, work: Callable[[], Awaitable[object]]) -> asyncio.T
     return _start(Kind.MONITOR, name, _keep_running(name, work))
 
 
-def start_vital(
+def start_vital[T](
     name: str, work: Coroutine[Any, Any, T], on_crash: OnCrash | None = None
 ) -> asyncio.Task[T]:
     """Run `work`. Its crash goes to `on_crash`, or else to that of `reporting_task_crashes`."""
     return _start(Kind.VITAL, name, work, on_crash or _report_vital_crash)
 
 
-def start_job(name: str, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+def start_job[T](name: str, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Run `work` once. Use this if no caller waits for the task and would see its exception."""
     return _start(Kind.JOB, name, work)
 
@@ -100,7 +99,7 @@ def supervised_tasks() -> dict[asyncio.Task[Any], Kind]:
     return dict(_supervision().tasks)
 
 
-def _start(
+def _start[T](
     kind: Kind, name: str, work: Coroutine[Any, Any, T], on_crash: OnCrash | None = None
 ) -> asyncio.Task[T]:
     tasks = _supervision().tasks

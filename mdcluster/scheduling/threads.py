@@ -12,15 +12,13 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import wraps
-from typing import Generic, TypeVar, TypeVarTuple
+from typing import TypeVarTuple
 
-T = TypeVar("T")
-Default = TypeVar("Default")
 Arguments = TypeVarTuple("Arguments")
 
 
 @dataclass(frozen=True)
-class StartedCall(Generic[T]):
+class StartedCall[T]:
     _thread: threading.Thread
     _results: list[T]  # It is empty until the call returns.
 
@@ -28,13 +26,13 @@ class StartedCall(Generic[T]):
         """Wait until the call ends, or for at most `limit_s`. A negative limit counts as zero."""
         self._thread.join(limit_s)
 
-    def result_within(self, limit_s: float, default: Default) -> T | Default:
+    def result_within[Default](self, limit_s: float, default: Default) -> T | Default:
         """Return the call's result, or `default` if it has crashed or does not end in time."""
         self.wait(limit_s)
         return self._results[0] if self._results else default
 
 
-def start_call(
+def start_call[*Arguments, T](
     call: Callable[[*Arguments], T], *arguments: *Arguments, name: str | None = None
 ) -> StartedCall[T]:
     """Start a call that handles its own errors, in a thread called `name`.
@@ -53,7 +51,7 @@ def start_call(
     return StartedCall(thread, results)
 
 
-def start_future(
+def start_future[*Arguments, T](
     call: Callable[[*Arguments], T],
     *arguments: *Arguments,
     name: str | None = None,

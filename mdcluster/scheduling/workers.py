@@ -15,7 +15,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from mdcluster.errors import MdclusterError
 from mdcluster.scheduling import scheduler
@@ -34,14 +34,13 @@ class IoTimeoutError(MdclusterError):
 
 
 THREADS_MAX = 128
-T = TypeVar("T")
 
 
 @dataclass(slots=True, eq=False)
 class _Call:
     function: Callable[[], Any]
     priority: Priority
-    result: "asyncio.Future[Any]"
+    result: asyncio.Future[Any]
     is_abandoned: bool = False  # Its caller has gone, so a later caller must notice that it hangs.
 
 
@@ -86,7 +85,7 @@ class Workers:
         queue = self._queues.get(key)
         return queue is not None and queue.overdue
 
-    async def run(
+    async def run[T](
         self,
         key: str,
         deadline_ms: int,

@@ -44,7 +44,7 @@ class DisplayNames:
     def device(self, device: DeviceId) -> str:
         return self.paths.get(device, device)
 
-    def with_members(self, *states: ArrayState | ClusterState | None) -> "DisplayNames":
+    def with_members(self, *states: ArrayState | ClusterState | None) -> DisplayNames:
         """Name by their numbers those members of `states` that have no path."""
         members = (m for state in states if isinstance(state, ArrayState) for m in state.members)
         numbered = {m.device: f"member {m.number}" for m in members if m.device not in self.paths}

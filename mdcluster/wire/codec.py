@@ -13,7 +13,7 @@ therefore be compared and hashed.
 """
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgpack  # type: ignore[import-untyped]
 
@@ -22,8 +22,6 @@ from mdcluster.wire.errors import FeatureLevelError, SchemaError, WireError
 
 SIZE_MAX_BYTES = 2 * 1024 * 1024
 """The limit for one encoded object. The largest message has 1.7 MiB (see `test_sizes.py`)."""
-
-T = TypeVar("T")
 
 
 class Codec:
@@ -77,7 +75,7 @@ class Codec:
             name = raw[0] if named and raw[0] in self._tags else "message"
             raise WireError(f"{name}{bad}") from None
 
-    def decode_as(self, cls: type[T], data: bytes) -> T:
+    def decode_as[T](self, cls: type[T], data: bytes) -> T:
         obj = self.decode(data)
         if not isinstance(obj, cls):
             raise WireError(f"message: expected a {cls.__name__}, got a {type(obj).__name__}")

@@ -22,7 +22,7 @@ def open_backend(settings: QuorumSettings, cluster: Callable[[], ClusterState]) 
     return QuorumDisk(settings.disk, lambda: cluster().supports(Feature.REUSED_WITNESS_SLOTS))
 
 
-def _open_etcd(settings: QuorumSettings, cluster: str) -> "EtcdWitness":
+def _open_etcd(settings: QuorumSettings, cluster: str) -> EtcdWitness:
     try:
         from mdcluster.witness.etcd import EtcdWitness  # noqa: PLC0415 - needs mdcluster[etcd]
     except ImportError as error:

@@ -66,7 +66,7 @@ class EtcdGateway:
             why = "no answer in time"
         except (OSError, ValueError) as error:
             why = str(error)
-        except (KeyError, TypeError, AttributeError):
+        except KeyError, TypeError, AttributeError:
             why = "the answer is not etcd's"
         else:
             self._failed_endpoints.clear()

@@ -42,7 +42,7 @@ class Log:
 
     snapshot: WitnessSnapshot
     size_bytes: int
-    sha256: "hashlib._Hash"
+    sha256: hashlib._Hash
     begun_ms: int
     replaced_entries: int = 0
 

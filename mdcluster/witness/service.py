@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.config.quorum import QuorumSettings
 from mdcluster.core.effects import AccessWitness
@@ -22,7 +22,6 @@ from mdcluster.witness.client import WitnessClient, WitnessError
 ID_POLL_INTERVAL_S: Final = 0.5
 QUOTA_CHECK_INTERVAL_S: Final = 3600
 _WORKER_TIMEOUT_MS: Final = 60_000
-T = TypeVar("T")
 log = logging.getLogger("mdcluster.witness")
 
 
@@ -70,7 +69,7 @@ class WitnessService:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    async def _run_in_thread(self, location: str, call: Callable[[], T]) -> T:
+    async def _run_in_thread[T](self, location: str, call: Callable[[], T]) -> T:
         """Run `call` in a thread without a deadline, so that no write overtakes a hanging write."""
         try:
             return await self._workers.run(location, _WORKER_TIMEOUT_MS, call, lambda: True)

@@ -159,7 +159,7 @@ class BareWrites:
         ]
         self._buffer = mmap.mmap(-1, max(RECORD_BYTES, SUPER_BYTES))
 
-    def __enter__(self) -> "BareWrites":
+    def __enter__(self) -> BareWrites:
         return self
 
     def __exit__(self, *_: object) -> None:

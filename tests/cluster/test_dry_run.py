@@ -15,7 +15,7 @@ IMAGE_MIB = 13
 
 
 @pytest.fixture
-def run_mdcadm(capsys: pytest.CaptureFixture[str]) -> "InProcessMdcadm":
+def run_mdcadm(capsys: pytest.CaptureFixture[str]) -> InProcessMdcadm:
     return InProcessMdcadm(capsys)
 
 

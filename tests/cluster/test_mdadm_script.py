@@ -53,7 +53,7 @@ SECOND_SCRIPT = """
 NOTHING_TO_WAIT_FOR = 1
 
 
-def mdcadm(line: str, socket: Path, base: Path) -> "subprocess.CompletedProcess[str]":
+def mdcadm(line: str, socket: Path, base: Path) -> subprocess.CompletedProcess[str]:
     words = [str(base / word) if word in "ABC" else word for word in shlex.split(line)]
     return run("mdcadm", "--socket", socket, *words)
 

@@ -47,7 +47,7 @@ def test_each_node_keeps_an_up_to_date_copy(tmp_path: Path) -> None:
 class NamespaceShell:
     """A shell in its own PID and mount namespaces, so that its mounts are invisible outside."""
 
-    def __init__(self, shell: "subprocess.Popen[str]") -> None:
+    def __init__(self, shell: subprocess.Popen[str]) -> None:
         self._shell = shell
 
     def __call__(self, command: str) -> str:

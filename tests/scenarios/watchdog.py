@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 class Watchdog:
     """The watchdog of one incarnation. The first feed arms it, and it outlives the daemon."""
 
-    def __init__(self, host: "Host") -> None:
+    def __init__(self, host: Host) -> None:
         self._host = host
         self._incarnation = host.incarnation
         self._until_ms = 0

@@ -42,7 +42,7 @@ class Disk:
     plain: bool = False  # The superblock has no guard bit, so stock mdadm would assemble it.
     fails_for: set[str] = field(default_factory=set)  # hosts that get I/O errors; "*" means all
     write_protected: bool = False
-    clones: dict[str, "Disk"] = field(default_factory=dict)  # what some hosts see instead
+    clones: dict[str, Disk] = field(default_factory=dict)  # what some hosts see instead
     wrong_path_on: set[str] = field(
         default_factory=set
     )  # hosts on which its path names another disk

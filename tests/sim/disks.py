@@ -69,7 +69,7 @@ class Disk:
     )
     plain_md_events: int = 0  # how far plain md has raised the event count since --release
     rolled_back: bool = False  # the disk was reverted to an old copy that no array has accepted yet
-    before_nonce: "tuple[DeviceId | None, bytes, Entry | None, bool] | None" = None
+    before_nonce: tuple[DeviceId | None, bytes, Entry | None, bool] | None = None
 
     def is_writable_by(self, host: int) -> bool:
         return not self.bad_writes or (

@@ -115,7 +115,7 @@ class SingleNode:
         self.runtime.attach(NoMesh(), self.executor)
         self._proposal_count = 0
 
-    async def __aenter__(self) -> "SingleNode":
+    async def __aenter__(self) -> SingleNode:
         self.runtime.start()
         await wait_until(lambda: self.node.election.ready)
         return self

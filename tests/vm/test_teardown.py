@@ -26,7 +26,7 @@ time.sleep(600)
 LIMIT_S = 60.0
 
 
-def started() -> tuple["subprocess.Popen[str]", Path, list[int]]:
+def started() -> tuple[subprocess.Popen[str], Path, list[int]]:
     """Start a process with a one-guest lab. Return it, the lab's folder and its children's PIDs."""
     run = subprocess.Popen(
         [sys.executable, "-c", SCRIPT], stdout=subprocess.PIPE, text=True, cwd=CHECKOUT

@@ -98,7 +98,7 @@ class Clients:
                     lag_s = SPECTATOR_LAG_S * (node in self._nodes.topology.spectators)
                     await self._read(client, cell, f"{node} reads {array.name}", lag_s)
                 await asyncio.sleep(0.002 if burst else PAUSE_S)
-        except (NbdDisconnectedError, NbdRequestError):
+        except NbdDisconnectedError, NbdRequestError:
             self._report.count("I/O interrupted")
             self.writing.pop((node, array), None)
         finally:
@@ -152,7 +152,7 @@ class Clients:
         try:
             async with asyncio.timeout(self._nodes.slowdown):
                 return [c.values_in(await client.read(c.offset, CELL_BYTES)) for c in cells]
-        except (NbdDisconnectedError, NbdRequestError, TimeoutError):
+        except NbdDisconnectedError, NbdRequestError, TimeoutError:
             return None
         finally:
             await client.abort()

@@ -213,7 +213,7 @@ def _try_write(walk, array, node):
         return False
     try:
         walk.clients.run(walk.clients.verify(node, array))
-    except (NbdError, TimeoutError):
+    except NbdError, TimeoutError:
         return False
     return True
 

@@ -84,14 +84,14 @@ class Command:
         """The first step's action in misc mode, and otherwise the name of the mode."""
         return self.steps[0].action if self.mode is CliMode.MISC else self.mode
 
-    def split_by_action(self) -> "list[Command]":
+    def split_by_action(self) -> list[Command]:
         """Split a misc-mode command into one command per action. Other modes give `[self]`."""
         if self.mode is not CliMode.MISC:
             return [self]
         grouped = groupby(self.steps, lambda step: step.action)
         return [self.with_steps(tuple(steps)) for _, steps in grouped]
 
-    def with_steps(self, steps: Sequence[Step]) -> "Command":
+    def with_steps(self, steps: Sequence[Step]) -> Command:
         part = Command(self.mode, tuple(steps), self.options, self.verbosity)
         part.fence_ack_abbreviated = self.fence_ack_abbreviated
         part.overridden_options = self.overridden_options

@@ -25,7 +25,7 @@ def committed_state(payload: bytes, location: DeviceLocation) -> JsonValue:
     try:
         state = ENTRY_CODEC.decode_as(Entry, payload).state
         return _to_json_value(to_json(state), DEPTH_MAX, STATE_KEYS)
-    except (MdclusterError, ValueError):
+    except MdclusterError, ValueError:
         return decode_payload(payload, location)
 
 

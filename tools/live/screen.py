@@ -70,7 +70,7 @@ class Screen:
         """Return the terminal's current (columns, rows)."""
         try:
             size = os.get_terminal_size(self._out.fileno())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 80, 24
         return size.columns or 80, size.lines or 24
 

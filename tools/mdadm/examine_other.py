@@ -30,7 +30,7 @@ def examine_with_mdadm(command: Command, paths: Sequence[str], output: Output) -
     try:
         program, env = real_mdadm()
         ran = subprocess.run([program, *part.to_argv()], env=env, capture_output=True, check=False)
-    except (OSError, UsageError):
+    except OSError, UsageError:
         return None
     export = command.has("export") and not command.brief
     for raw in ran.stdout.splitlines():

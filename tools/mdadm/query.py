@@ -124,7 +124,7 @@ def _read_md_array(number: str | None) -> dict[str, object] | None:
             "spares": sum("spare" in state.split(",") for state in states),
             "size_bytes": int((_SYSFS / number / "size").read_text()) * SECTOR,
         }
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None
 
 

@@ -27,7 +27,7 @@ def what_if_text(data: WhatIfData, width: int = 0) -> str:
     ]
     for block in _blocks(labels, columns, width or _WIDTH_IN_A_PIPE):
         widths = [max(map(len, column)) for column in block]
-        rows = (map(str.ljust, row, widths) for row in zip(*block, strict=True))
+        rows = (map(str.ljust, row, widths, strict=True) for row in zip(*block, strict=True))
         lines += [*(_GAP.join(row).rstrip() for row in rows), ""]
     for number, note in enumerate(data.notes, start=1):
         prefix = f"({number}) "

@@ -70,5 +70,5 @@ def describe_event(event: str, array: str, node: str, text: str, by: str) -> str
 def local_time(text: str, time_format: str = "%Y-%m-%d %H:%M:%S") -> str:
     try:
         return datetime.fromisoformat(text).astimezone().strftime(time_format)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return "?"

@@ -130,7 +130,7 @@ class Export:
         with closing(pinned):
             try:
                 client, peer = listener.accept()
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 return
             image = qemu.image_options(array.name, pinned.device, readonly=array.readonly)
             with (

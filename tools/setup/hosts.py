@@ -9,7 +9,7 @@ import subprocess
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from mdcluster.config.localhost import local_addresses
 from mdcluster.control.json_records import from_json
@@ -33,8 +33,6 @@ PROVISION_COMMAND: Final = (
     'exec sudo -n "$(command -v mdclusterd || echo mdclusterd)" --provision\''
 )
 _SSH_ERROR_EXIT_CODE: Final = 255
-
-T = TypeVar("T")
 
 
 class UnreachableError(SetupError):
@@ -91,7 +89,7 @@ class HostSession:
             self._process.stdin.write(json.dumps({"op": op, "args": args}).encode() + b"\n")
             self._process.stdin.flush()
             reply = json.loads(self._process.stdout.readline())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise SetupError(f"{self.name}: connection lost; run the command again") from None
         if "error" in reply:
             raise SetupError(f"{self.name}: {reply['error']}")
@@ -141,12 +139,12 @@ def resolve_ssh_target(target: str) -> list[str]:
         options = run_program(["ssh", "-G", "--", target], timeout_s=30).stdout
         names = [x.split()[1] for x in options.splitlines() if x.startswith("hostname ")]
         found = [entry for name in names for entry in socket.getaddrinfo(name, None)]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     return list(dict.fromkeys(str(entry[4][0]) for entry in found))
 
 
-def run_on_all(hosts: Sequence[HostSession], work: Callable[[HostSession], T]) -> list[T]:
+def run_on_all[T](hosts: Sequence[HostSession], work: Callable[[HostSession], T]) -> list[T]:
     """Run `work` on all hosts in parallel. Raise one SetupError that lists every failed host."""
     pool = ThreadPoolExecutor(max(len(hosts), 1))
     futures = [pool.submit(work, host) for host in hosts]

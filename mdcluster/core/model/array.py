@@ -251,7 +251,7 @@ class ArrayState:
     def member(self, device: DeviceId) -> Member | None:
         return next((m for m in self.members if m.device == device), None)
 
-    def with_member(self, member: Member) -> "ArrayState":
+    def with_member(self, member: Member) -> ArrayState:
         members = tuple(member if m.device == member.device else m for m in self.members)
         return replace(self, members=members)
 

@@ -6,7 +6,7 @@ of the protocol (docs/internals/PROTOCOL.md).
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, ClassVar, Generic, TypeGuard, TypeVar
+from typing import ClassVar, TypeGuard
 
 from mdcluster.core.model import failover
 from mdcluster.core.model.array import ArrayState
@@ -86,7 +86,7 @@ class ClusterState:
     uuid: str
     name: str
     voters: tuple[Voter, ...]
-    tombstones: tuple["Tombstone", ...] = ()  # oldest first
+    tombstones: tuple[Tombstone, ...] = ()  # oldest first
     level: int = added(FIRST_FEATURE_LEVEL)  # the feature level, which never decreases
     timing: TimingValues = added(())  # the timings in force on every node, from level 3 on
     next_timing: TimingValues = added(())  # the new timings while a change is in progress
@@ -125,21 +125,15 @@ class ClusterState:
 
 
 State = ArrayState | ClusterState
-if TYPE_CHECKING:  # The default lets a bare `Entry` have either state. Python has it from 3.13 on.
-    import typing_extensions
-
-    S_co = typing_extensions.TypeVar("S_co", bound=State, covariant=True, default=State)
-else:
-    S_co = TypeVar("S_co", bound=State, covariant=True)
 
 
 @dataclass(frozen=True, slots=True)
-class Entry(Generic[S_co]):
+class Entry[S: State = State]:
     """The unit of replication: one version of the whole state of an array or of the cluster."""
 
     key: str  # `CLUSTER_KEY` or an array's UUID
     version: CommitVersion
-    state: S_co
+    state: S
     recent_proposals: tuple[str, ...] = ()  # the latest committed IDs, oldest first; spots retries
 
 

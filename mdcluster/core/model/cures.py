@@ -18,7 +18,7 @@ class Cure(NamedTuple):
     node: str = ""  # where to run the commands; '' means any voter
     risky: bool = False  # the commands can lose data; the message says when they are safe
 
-    def then(self, *arguments: str) -> "Cure":
+    def then(self, *arguments: str) -> Cure:
         return self._replace(commands=(*self.commands, ("mdcadm", *arguments)))
 
     def __str__(self) -> str:

@@ -10,7 +10,6 @@ So a cluster that is stored below the floor may use everything up to the floor.
 """
 
 from dataclasses import field, fields, is_dataclass
-from typing import TypeVar
 
 FIRST_FEATURE_LEVEL = 2
 """The feature level of the first release, whose records every later release can read."""
@@ -19,10 +18,8 @@ FLOOR_FEATURE_LEVEL = 9
 MAX_FEATURE_LEVEL = 10
 """The highest feature level that this program supports."""
 
-T = TypeVar("T")
 
-
-def added(default: T, *, since: int = 3, optional: bool = False) -> T:
+def added[T](default: T, *, since: int = 3, optional: bool = False) -> T:
     """Declare a field that was appended to its record at feature level `since`.
 
     The field must keep its default until the cluster may use that level. An `optional` field may be

@@ -43,10 +43,10 @@ class CommitVersion:
         return self.term << 32 | self.seq
 
     @classmethod
-    def from_event_count(cls, events: int) -> "CommitVersion":
+    def from_event_count(cls, events: int) -> CommitVersion:
         return cls(events >> 32, events & 0xFFFFFFFF)
 
-    def next(self, term: int) -> "CommitVersion":
+    def next(self, term: int) -> CommitVersion:
         """Return the next version. `seq` rises by 2, as mdadm treats counts 1 apart as equal."""
         return CommitVersion(term, self.seq + 2 if term == self.term else 2)
 

@@ -63,7 +63,7 @@ class Refusal(NamedTuple):
     def __str__(self) -> str:
         return str(self.text)
 
-    def prefixed(self, context: str) -> "Refusal":
+    def prefixed(self, context: str) -> Refusal:
         return self._replace(cause=Hint(context, ": ", self.cause))
 
 

@@ -1,7 +1,6 @@
 """Consistency checks for array states, whether from a disk, a peer or a change."""
 
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
@@ -34,8 +33,6 @@ NAME_MAX = 32
 SECTORS_MAX = 1 << 55
 MISMATCHED_SECTORS_MAX = SECTORS_MAX * MEMBERS_MAX
 _NAME_PUNCTUATION = frozenset("._-+:")
-
-_T = TypeVar("_T")
 
 
 def name_problem(name: str) -> str | None:
@@ -291,8 +288,8 @@ def _sync_problems(state: ArrayState) -> Iterator[str]:
         yield f"a sync of kind {sync.kind} that has nothing to do"
 
 
-def _duplicates(what: str, values: Iterable[_T]) -> Iterator[str]:
-    seen: set[_T] = set()
+def _duplicates[T](what: str, values: Iterable[T]) -> Iterator[str]:
+    seen: set[T] = set()
     for value in values:
         if value in seen:
             yield f"{what} {value} occurs twice"

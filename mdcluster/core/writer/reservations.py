@@ -28,7 +28,7 @@ class PreemptionTargets:
     deferred: tuple[DeviceId, ...] = ()  # failed members on which the node is preempted later
     arrays: tuple[frozenset[DeviceId], ...] = ()  # the required members, grouped by array
 
-    def without_arrays_of(self, failed: Collection[DeviceId]) -> "PreemptionTargets":
+    def without_arrays_of(self, failed: Collection[DeviceId]) -> PreemptionTargets:
         """Return the targets without the arrays that have a member in `failed`. There, the fenced
         node could drop a preempted member and acknowledge writes that only a failed member has."""
         arrays = self.arrays or (frozenset(self.required),)

@@ -42,7 +42,7 @@ class Bundle:
         """The guest as it is to start."""
         return parse_domain(self.running_xml or self.xml)
 
-    def stub(self) -> "Bundle":
+    def stub(self) -> Bundle:
         name, uuid = escape(self.domain.name), self.domain.uuid
         xml = f"<domain><name>{name}</name><uuid>{uuid}</uuid><memory>0</memory></domain>"
         return Bundle(self.author, xml, is_stub=True)
@@ -106,7 +106,7 @@ def decode(data: bytes, uuid: str) -> Bundle:
 def _unpacked(data: bytes) -> object:
     try:
         return msgpack.unpackb(data)
-    except (ValueError, msgpack.UnpackException):
+    except ValueError, msgpack.UnpackException:
         return None
 
 

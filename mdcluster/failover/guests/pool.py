@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.core.model.failover import GUESTS_MAX, Duty, GuestState
 from mdcluster.failover.guests import checks
@@ -49,7 +49,6 @@ STORE_WAIT_MS: Final = 10_000
 FILES_DEADLINE_MS: Final = 20_000
 _ENDED: Final = (GuestState.OFF, GuestState.CRASHED)
 _RECORDS: Final = "--managed-save", "--snapshots-metadata", "--checkpoints-metadata"
-_T = TypeVar("_T")
 
 
 def libvirt_files(host: Host, setup: HostSetup) -> LibvirtFiles:
@@ -101,7 +100,7 @@ class Pool:
             order if order and order.turn == assignment_of(self._host, self._keeper).turn else None
         )
 
-    async def in_thread(self, work: Callable[[], _T]) -> _T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         key = f"the guests' files of {self._keeper.progress.job.spec.name}"
         try:
             return await self._host.check_threads.run(key, FILES_DEADLINE_MS, work)

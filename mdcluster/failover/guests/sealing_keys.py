@@ -13,7 +13,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from mdcluster.failover.guests.bundles import Bundle, encode
 from mdcluster.failover.guests.domain import GuestError
@@ -45,7 +45,6 @@ RECHECK_MS: Final = 60_000
 FILE_DEADLINE_MS: Final = 10_000
 
 _KEY: Final = re.compile(f"[0-9a-f]{{{2 * KEY_BYTES}}}")
-_T = TypeVar("_T")
 
 
 class Sealing(NamedTuple):
@@ -177,7 +176,7 @@ class SealingKeys:
 
         return _Place(await self._in_thread(path, read), store)
 
-    async def _in_thread(self, path: Path, work: Callable[[], _T]) -> _T:
+    async def _in_thread[T](self, path: Path, work: Callable[[], T]) -> T:
         return await self._host.check_threads.run(str(path), FILE_DEADLINE_MS, work)
 
 

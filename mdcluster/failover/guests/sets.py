@@ -80,7 +80,7 @@ def decode(text: str, guest: str) -> Stamped:
         stamp, bundle = _stamp(record["stamp"]), Bundle(author, xml, "", _data(record["variables"]))
         if "definition" in record:
             bundle = replace(bundle, xml=_xml(record["definition"]), running_xml=xml)
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, RecursionError:
         raise GuestError("its bundle is damaged") from None
     if (domain := parse_domain(xml)).name != guest:
         raise GuestError("its bundle defines another guest")

@@ -6,38 +6,36 @@ Every answer comes from a command that began after the question, so sharing make
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from typing import Generic, TypeVar
 
-_Answer = TypeVar("_Answer")
-_Fetch = Callable[[Sequence[str]], Awaitable[dict[str, _Answer]]]
+type _Fetch[Answer] = Callable[[Sequence[str]], Awaitable[dict[str, Answer]]]
 
 
-class _Batch(Generic[_Answer]):
-    def __init__(self, fetch: _Fetch[_Answer], turn: asyncio.Lock) -> None:
+class _Batch[Answer]:
+    def __init__(self, fetch: _Fetch[Answer], turn: asyncio.Lock) -> None:
         self.subjects = set[str]()
         self.askers = 0
         self.is_open = True
         self.task = asyncio.create_task(self._run(fetch, turn))
 
-    async def _run(self, fetch: _Fetch[_Answer], turn: asyncio.Lock) -> dict[str, _Answer]:
+    async def _run(self, fetch: _Fetch[Answer], turn: asyncio.Lock) -> dict[str, Answer]:
         async with turn:
             self.is_open = False
             return await fetch(sorted(self.subjects))
 
 
-class Batches(Generic[_Answer]):
+class Batches[Answer]:
     """Combines questions of the same kind into one command.
 
     One command of each kind runs at a time. All callers that ask meanwhile share the next one.
     """
 
     def __init__(self) -> None:
-        self._latest: dict[Hashable, _Batch[_Answer]] = {}
+        self._latest: dict[Hashable, _Batch[Answer]] = {}
         self._turns: dict[Hashable, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def ask(
-        self, kind: Hashable, subjects: Sequence[str], fetch: _Fetch[_Answer]
-    ) -> dict[str, _Answer]:
+        self, kind: Hashable, subjects: Sequence[str], fetch: _Fetch[Answer]
+    ) -> dict[str, Answer]:
         """Return the answer for each of `subjects`, from a call of `fetch` that other callers may
         share.
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Final, TypeVar, assert_never
+from typing import Final, assert_never
 
 from mdcluster.core.model.failover import AnyMount, ArrayPart, Bind, FileSystem, Services, Volume
 from mdcluster.core.model.ids import ArrayId
@@ -10,7 +10,6 @@ from mdcluster.failover.model.restarts import Source, Table, is_within
 
 MAPPER: Final = "/dev/mapper/"
 ArrayNames = Mapping[ArrayId, str]
-_Mount = TypeVar("_Mount", bound=AnyMount)
 
 
 def source_of(mount: AnyMount, names: ArrayNames) -> str:
@@ -45,7 +44,7 @@ def holder_of(bind: Bind, services: Services) -> AnyMount | None:
 
 
 def with_options(services: Services, options_of: Callable[[AnyMount], str]) -> Services:
-    def changed(mounts: tuple[_Mount, ...]) -> tuple[_Mount, ...]:
+    def changed[Mount: AnyMount](mounts: tuple[Mount, ...]) -> tuple[Mount, ...]:
         return tuple(
             replace(one, mount_options=options_of(one)) if one.mount_point else one
             for one in mounts
@@ -64,7 +63,7 @@ def without_mounts(services: Services, points: set[str]) -> Services:
     """Return the services without the mounts on `points`, and without the bind mounts whose source
     lies in one of those."""
 
-    def kept(mounts: tuple[_Mount, ...]) -> tuple[_Mount, ...]:
+    def kept[Mount: AnyMount](mounts: tuple[Mount, ...]) -> tuple[Mount, ...]:
         return tuple(one for one in mounts if one.mount_point not in points)
 
     holders = {bind: holder_of(bind, services) for bind in kept(services.binds)}

@@ -5,19 +5,16 @@ After an upgrade the two may be different releases, so the keys and the formats 
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_formats import FINDING, TEXT, TEXTS, JsonFormat, keyed, optional, record
 from mdcluster.control.json_records import to_json
 from mdcluster.failover.model.records import Spec, Transient
 
-A = TypeVar("A")
-R = TypeVar("R")
-
 
 @dataclass(frozen=True)
-class Question(Generic[A, R]):
+class Question[A, R]:
     key: str  # Only this question's request has such a field.
     request: JsonFormat[A]
     answer: JsonFormat[R]
@@ -34,7 +31,9 @@ class Move(NamedTuple):
     peer: str  # the name of the node to which the guests would migrate
 
 
-def _keyed_question(key: str, argument: JsonFormat[A], answer: JsonFormat[R]) -> Question[A, R]:
+def _keyed_question[A, R](
+    key: str, argument: JsonFormat[A], answer: JsonFormat[R]
+) -> Question[A, R]:
     return Question(key, keyed(key, argument), keyed(key, answer))
 
 

@@ -168,7 +168,7 @@ class Job(NamedTuple):
     revision: int = 0  # In `Progress`, it is the latest one with which the agent has finished.
     assignment: Assignment = Assignment()  # Only that in the `Plan` is current.
 
-    def escalated(self, action: Action) -> "Job":
+    def escalated(self, action: Action) -> Job:
         """Return a copy of the job with the more urgent of its own action and `action`.
 
         `ABORT` is more urgent than `STOP`, and `STOP` than `RUN`. So a stop is never taken back.
@@ -358,7 +358,7 @@ class Mailbox:
     def _read(self, name: str) -> str:
         try:
             return (self.directory / name).read_text()
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             return ""
 
     def _write(self, name: str, value: object) -> None:

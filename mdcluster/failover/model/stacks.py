@@ -62,7 +62,7 @@ class StorageStack(NamedTuple):
         parts = tuple(replace(x, array=ids[x.array]) for x in self.array_parts if x.array in ids)
         return Services(volumes, "", "", (), self.layers, self.mapped, parts, self.binds)
 
-    def without_plain_mounts(self) -> "StorageStack":
+    def without_plain_mounts(self) -> StorageStack:
         """Return the stack without the mounts that lie directly on an array or its partitions,
         which release 0.8 recorded only for `--mount=auto`.
 

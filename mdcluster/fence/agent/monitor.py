@@ -160,7 +160,7 @@ class AgentMonitor:
         heard_since = last.term == self._term() and request.last_request_ms > last.at_ms
         return last.proven_wrong or (last.code == STATUS_OFF and heard_since)
 
-    def copy_results_from(self, old: "AgentMonitor", names: Collection[str]) -> None:
+    def copy_results_from(self, old: AgentMonitor, names: Collection[str]) -> None:
         self.results |= {name: one for name, one in old.results.items() if name in names}
 
     def forget(self, name: str) -> None:

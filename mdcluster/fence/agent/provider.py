@@ -122,7 +122,7 @@ class AgentFence:
     def state_to_copy(self) -> tuple[AgentSettings, AgentMetadata | None, AgentMonitor | None]:
         return self._agent, self._metadata, self._monitor
 
-    def copy_state_from(self, old: "AgentFence") -> None:
+    def copy_state_from(self, old: AgentFence) -> None:
         """After a settings reload, copy `old`'s agent metadata and still valid power statuses."""
         before, metadata, monitor = old.state_to_copy()
         now = self._agent

@@ -86,7 +86,7 @@ class Lun:
         disks = blockdev.disks_below(device) if device else []
         return not any(map(linux_target.may_be_linux_target, disks))
 
-    def paths(self) -> list["Lun"]:
+    def paths(self) -> list[Lun]:
         """Return the I/O paths that are up, or all if none is. An NVMe disk counts as one path."""
         device = blockdev.sysfs_dir(self.path)
         if device is None:

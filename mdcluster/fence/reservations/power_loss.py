@@ -34,7 +34,7 @@ def key_persistence(path: str) -> KeyPersistence:
             return KeyPersistence.UNKNOWN
         with disk_io.opened(first, os.O_RDONLY | os.O_NONBLOCK) as fd:
             return _of_nvme(fd) if device.name.startswith("nvme") else _of_scsi(fd)
-    except (OSError, ReservationError):
+    except OSError, ReservationError:
         return KeyPersistence.UNKNOWN
 
 

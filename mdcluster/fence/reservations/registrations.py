@@ -18,7 +18,6 @@ from contextlib import suppress
 from functools import partial
 from glob import iglob
 from pathlib import Path
-from typing import TypeVar
 
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.timing import Timing
@@ -33,7 +32,6 @@ from mdcluster.scheduling.scheduler import Urgency, with_urgency
 from mdcluster.scheduling.workers import Workers
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 PREEMPT_CHECK_TIMEOUT_S = 1.0
 """How long to wait for a member's reservation keys. A slower member counts as not preempted."""
@@ -419,7 +417,7 @@ class Registrations:
         paths = self._queries.answering(lun.paths())
         return any(answer for _, answer in _results_by_path(paths, call))
 
-    async def _run_on_lun(
+    async def _run_on_lun[T](
         self, path: str, call: Callable[[Lun], T], urgency: Urgency = Urgency.WRITES
     ) -> T:
         deadline_ms = self._timing.probe_deadline_ms
@@ -447,7 +445,7 @@ def _paths_of_map(path: str) -> list[Lun]:
     return [Lun(f"/dev/{one.name}") for one in names]
 
 
-def _results_by_path(paths: list[Lun], call: Callable[[Lun], T]) -> Iterator[tuple[Lun, T]]:
+def _results_by_path[T](paths: list[Lun], call: Callable[[Lun], T]) -> Iterator[tuple[Lun, T]]:
     """Yield (path, result) for each path that answers. Raise `ReservationError` if none does."""
     errors = []
     for one in paths:

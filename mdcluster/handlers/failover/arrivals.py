@@ -9,7 +9,7 @@ The check runs for the command, and again before this host reports that it is re
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 from xml.etree import ElementTree
 
 from mdcluster.config.settings import Settings
@@ -34,7 +34,6 @@ from mdcluster.scheduling.workers import Workers
 log = logging.getLogger(__name__)
 
 _STEP_TIMEOUT_MS: Final = 10_000
-T = TypeVar("T")
 
 
 @dataclass
@@ -134,7 +133,7 @@ class Arrivals:
     def _files(self) -> LibvirtFiles:
         return LibvirtFiles(self._settings().failover.libvirt_root)
 
-    async def _in_thread(self, key: str, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, key: str, work: Callable[[], T]) -> T:
         try:
             return await self._workers.run(f"the running guests of {key}", _STEP_TIMEOUT_MS, work)
         except OSError as error:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.failover import Bind, FailoverConfig, Services, Volume
@@ -23,7 +23,6 @@ from mdcluster.runtime.remote import RemoteCall, RemoteCalls
 from mdcluster.wire.schema import STR_MAX_BYTES
 
 _CHECK_TIMEOUT_S: Final = 30.0
-A = TypeVar("A")
 
 
 async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
@@ -77,7 +76,7 @@ async def address_claims(
     return {one.partition("/")[0]: texts for one, texts in zip(new, found, strict=True) if texts}
 
 
-async def _findings(
+async def _findings[A](
     calls: RemoteCalls, voters: list[Voter], call: RemoteCall[A, list[str]], argument: A
 ) -> list[str]:
     async def ask(node: NodeId | None) -> list[str]:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from subprocess import CompletedProcess
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
@@ -52,7 +52,6 @@ from mdcluster.scheduling.workers import Workers
 
 STEP_S: Final = 60.0
 FILES_DEADLINE_MS: Final = 30_000
-_T = TypeVar("_T")
 _VIRSH_DEADLINE_MS: Final = 3 * QUERY_TIMEOUT_MS
 
 
@@ -170,7 +169,7 @@ class Inspector:
             sorted(one.name for one in map(stable_state.array, stable_state.entries) if one)
         )
 
-    async def _in_thread(self, key: str, work: Callable[[], _T]) -> _T:
+    async def _in_thread[T](self, key: str, work: Callable[[], T]) -> T:
         try:
             return await self._workers.run(f"guests/{key}", FILES_DEADLINE_MS, work)
         except OSError as error:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
@@ -71,8 +71,6 @@ LINGER_S: Final = 30.0
 follows."""
 RETRY_S: Final = 0.2
 QUIET_ATTEMPTS: Final = 5
-A = TypeVar("A")
-R = TypeVar("R")
 
 
 class AgentLink:
@@ -430,7 +428,7 @@ class AgentLink:
         except MdclusterError as error:
             return [str(error)]
 
-    async def _start_and_ask(self, question: Question[A, R], argument: A) -> R:
+    async def _start_and_ask[A, R](self, question: Question[A, R], argument: A) -> R:
         """Start the agent if necessary, and return its answer to the question.
 
         Raise TimeoutError if the agent does not answer in time.
@@ -501,7 +499,7 @@ class AgentLink:
                 found.append(await self.queries.difference(spec, compare))
         return tuple(filter(None, found))
 
-    async def _ask(self, question: Question[A, R], argument: A) -> R:
+    async def _ask[A, R](self, question: Question[A, R], argument: A) -> R:
         """Return the agent's answer, or raise `MdclusterError` if it cannot be read."""
         try:
             return question.answer.read(await self._exchange(question.request.write(argument)))

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.failover import Failover, Mode, Stage
@@ -19,8 +19,6 @@ from mdcluster.runtime.remote import RemoteCall, RemoteCalls
 log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 60.0
-A = TypeVar("A")
-R = TypeVar("R")
 
 
 def _has_live_guests(failover: Failover) -> bool:
@@ -43,7 +41,7 @@ async def outlook(
         return ArrivalOutlook(why)
     owner = failover.ownership.owner.node
 
-    async def ask(node: NodeId | None, call: RemoteCall[A, R], argument: A) -> R | None:
+    async def ask[A, R](node: NodeId | None, call: RemoteCall[A, R], argument: A) -> R | None:
         try:
             return await calls.call(node, call, argument, _TIMEOUT_S) if node else None
         except MdclusterError as error:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.failover import Failover, GuestState
@@ -55,7 +55,6 @@ FILES_DEADLINE_MS: Final = 30_000
 DELETE_PERIOD_S: Final = 1.0
 NO_ROOM_RETRY_MS: Final = 30_000
 _WITH_QEMU: Final = (GuestState.RUNNING, GuestState.IO_ERROR)
-_T = TypeVar("_T")
 
 
 @dataclass(slots=True)
@@ -290,7 +289,7 @@ class SetMigration:
             self.start_if_needed()
         return self._shelves[key]
 
-    async def _in_thread(self, key: str, work: Callable[[], _T]) -> _T:
+    async def _in_thread[T](self, key: str, work: Callable[[], T]) -> T:
         """All work on a failover's sets has one queue, so each step sees the earlier ones."""
         try:
             return await self._workers.run(f"guests' sets {key}", FILES_DEADLINE_MS, work)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.forecast import ForecastState, ForecastStatus, WhatIfData
@@ -51,10 +51,9 @@ date. A slower one is followed by a pause."""
 _CPU_SHARE: Final = 0.005
 _PAUSE_MAX_MS: Final = 20_000
 _SMALL_SIZE: Final = 300
-_Result = TypeVar("_Result")
 
 
-async def compute(situation: Situation, work: Callable[[], _Result]) -> _Result:
+async def compute[Result](situation: Situation, work: Callable[[], Result]) -> Result:
     """Run work on a large situation in a thread. When hundreds of members fail, a forecast would
     otherwise stall the event loop for longer than a lease lasts."""
     return work() if is_small(situation) else await asyncio.to_thread(work)

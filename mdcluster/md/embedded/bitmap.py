@@ -105,7 +105,7 @@ class SlotBitmap:
         async with self._lock:
             yield raw.union((bytes(self._bits), bytes(self._durable_bits)))
 
-    async def with_chunk_size(self, chunk_sectors: int) -> "SlotBitmap":
+    async def with_chunk_size(self, chunk_sectors: int) -> SlotBitmap:
         async with self._clear_lock, self._lock:  # Let bitmap writes end; `close` cannot stop them.
             await self.close()
         return SlotBitmap(

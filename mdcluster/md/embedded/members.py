@@ -4,7 +4,7 @@ import errno
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.core.model import ranges
 from mdcluster.core.model.array import Member as MemberEntry
@@ -23,7 +23,6 @@ from mdcluster.metadata.superblock import SECTOR
 from mdcluster.scheduling.clock import boottime_ms
 
 _LOG = logging.getLogger(__name__)
-_T = TypeVar("_T")
 BAD_RANGES_MAX: Final = 20
 """A member with more bad ranges than this in an hour is failed, like md's max_read_errors."""
 REJECTED_IO_REPORT_INTERVAL_MS: Final = 10_000
@@ -144,13 +143,13 @@ class MemberSet:
         tolerated = len(member.bad_ranges) <= BAD_RANGES_MAX or purpose is IoPurpose.COPY
         return tolerated or self.is_last_good(member)
 
-    async def await_io_or_fail_member(
+    async def await_io_or_fail_member[T](
         self,
         member: EmbeddedMember,
-        access: Awaitable[_T],
+        access: Awaitable[T],
         what: str,
         reads: tuple[Range, IoPurpose] | None = None,
-    ) -> _T:
+    ) -> T:
         """Await `access`, and fail the member if the access fails or times out.
 
         The last in-sync mirror has no deadline. There is no other copy to fall back on, and a
@@ -162,7 +161,7 @@ class MemberSet:
             self.note_error(member, f"{what}: {late.strerror}")
             if member.failed:
                 raise
-            answer: _T = await late.final_result()
+            answer: T = await late.final_result()
             return answer
         except OSError as error:
             why = f"{what}: {error.strerror or error}"

@@ -47,10 +47,10 @@ class TimedOutWrites:
     def __init__(self) -> None:
         self._counts: Counter[DiskIdentity] = Counter()
 
-    def add(self, identity: DiskIdentity, future: "asyncio.Future[Any]") -> None:
+    def add(self, identity: DiskIdentity, future: asyncio.Future[Any]) -> None:
         self._counts[identity] += 1
 
-        def returned(_: "asyncio.Future[Any]") -> None:
+        def returned(_: asyncio.Future[Any]) -> None:
             self._counts[identity] -= 1
 
         future.add_done_callback(returned)
@@ -113,7 +113,7 @@ class MemberIo:
         return self._queue.counters
 
     @classmethod
-    async def open(cls, path: str, settings: IoSettings, *, read_only: bool) -> "MemberIo":
+    async def open(cls, path: str, settings: IoSettings, *, read_only: bool) -> MemberIo:
         """Open a member. Raise DriverError on failure, or if an old write may still reach it."""
         request = IoRequest(_open, path, read_only, settings)
         try:
@@ -309,7 +309,7 @@ class MemberIo:
             self._closed = _close(fd)
 
 
-def _close_timed_out_open(future: "asyncio.Future[_OpenedDevice]") -> None:
+def _close_timed_out_open(future: asyncio.Future[_OpenedDevice]) -> None:
     if not future.cancelled() and future.exception() is None:
         opened = future.result()
         _close(opened.fd)
@@ -317,7 +317,7 @@ def _close_timed_out_open(future: "asyncio.Future[_OpenedDevice]") -> None:
             _close(opened.lock_fd)
 
 
-def _close(fd: int) -> "asyncio.Future[None]":
+def _close(fd: int) -> asyncio.Future[None]:
     """Close `fd` in an I/O thread, because closing a disk can block.
 
     A close waits for concurrent opens (block/bdev.c, open_mutex), and an open waits for SCSI error

@@ -25,7 +25,7 @@ _aio_contexts = aio.ContextPool()
 class RequestTimeoutError(OSError):
     """A member's I/O request missed its deadline. The request itself is still running."""
 
-    def __init__(self, why: str, path: str, late_result: "asyncio.Future[Any]") -> None:
+    def __init__(self, why: str, path: str, late_result: asyncio.Future[Any]) -> None:
         super().__init__(errno.ETIMEDOUT, why, path)
         self._late_result = late_result
 
@@ -37,7 +37,7 @@ class RequestTimeoutError(OSError):
 class IoRequest:
     """A blocking function call to run in an I/O thread. Cancelling `future` does not stop it."""
 
-    future: "asyncio.Future[Any]"  # gets the outcome, or RequestTimeoutError at the deadline
+    future: asyncio.Future[Any]  # gets the outcome, or RequestTimeoutError at the deadline
     started_s: float
     ended_s = 0.0
     transfer: aio.AioTransfer | None = (
@@ -94,7 +94,7 @@ class IoQueue:
         self,
         path: str,
         deadline_ms: int,
-        on_write_timeout: Callable[["asyncio.Future[Any]"], None] = lambda _: None,
+        on_write_timeout: Callable[[asyncio.Future[Any]], None] = lambda _: None,
         on_idle: Callable[[], None] = lambda: None,
         before_batch: Callable[[bool], None] = lambda _: None,
     ) -> None:

@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.core.local.read_pinning import must_pin
 from mdcluster.core.model.array import ArrayState, Member, MemberState
@@ -64,7 +64,6 @@ from mdcluster.md.raid import geometry_of
 from mdcluster.md.results import ArrayBusyError, DriverError
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 METADATA_TYPE: Final = "mdcluster"
 NAME_MAX: Final = 31
@@ -406,7 +405,7 @@ class KernelArray:
         finally:
             ended.set()
 
-    def _retry_while_open(self, step: Callable[[], T], timeout_s: float) -> T:
+    def _retry_while_open[T](self, step: Callable[[], T], timeout_s: float) -> T:
         """Retry `step` while the array is open, as udev probes it whenever a program that wrote
         closes it. Programs can still write between attempts. Like mdadm's Manage_stop, give up at
         once if the array is mounted or otherwise open exclusively."""

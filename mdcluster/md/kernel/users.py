@@ -29,7 +29,7 @@ _TARGET_ATTRIBUTES: Final = (
 class Stack:
     """Everything that stores its data on `arrays`, at the time of construction."""
 
-    def __init__(self, host: HostAccess, arrays: Iterable["ArrayDir | Path"]) -> None:
+    def __init__(self, host: HostAccess, arrays: Iterable[ArrayDir | Path]) -> None:
         self._host = host
         self._mounts = mounts_of(host.proc / "self")
         self._names = {array.name for array in arrays}

@@ -29,7 +29,7 @@ def find_thin_lun(major: int, minor: int) -> ThinLun | None:
     thin, and the device to read unmapped space as zeroes."""
     try:
         return _find((blockdev.SYS / f"dev/block/{major}:{minor}").resolve(), 0)
-    except (OSError, DmError, ValueError):
+    except OSError, DmError, ValueError:
         return None
 
 

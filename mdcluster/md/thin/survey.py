@@ -52,7 +52,7 @@ class Query(NamedTuple):
     spans: Ranges
     ahead: Range
 
-    def after(self, survey: MapSurvey) -> "Query | None":
+    def after(self, survey: MapSurvey) -> Query | None:
         """Return the query for the next member, reduced to the space that `survey` found unmapped.
 
         Return None if none of the queried space can still be unmapped on all members.

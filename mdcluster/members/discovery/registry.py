@@ -249,7 +249,7 @@ class DeviceRegistry:
                     skipped = self._members_to_skip(self._known_disks(), wanted, hints)
                     scans = await self._read_all(hints, set(skipped.values()))
                     # A skipped device that shows up elsewhere has either moved or been cloned.
-                    skips_known = all(skipped.keys().isdisjoint(_ids_on(one)) for one in scans)
+                    skips_known = not any(x in skipped for one in scans for x in _ids_on(one))
                 if not skips_known:
                     in_use = {} if only is None else self.disks_in_use()
                     skipped = self._members_to_skip(in_use, wanted, hints)

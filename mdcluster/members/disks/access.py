@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TypeVar
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState, Entry, array_states
@@ -41,8 +40,6 @@ from mdcluster.members.records import read_last_commit
 from mdcluster.members.superblocks import require_uuid
 from mdcluster.scheduling.workers import IoTimeoutError, Workers
 from mdcluster.write_gate import WriteGate
-
-T = TypeVar("T")
 
 
 @dataclass(kw_only=True)
@@ -185,19 +182,21 @@ class DiskAccess:
             if isinstance(answer, BaseException) and not isinstance(answer, IoTimeoutError):
                 raise answer
 
-    def write_if_owned(self, path: str, write: Callable[[], T]) -> T:
+    def write_if_owned[T](self, path: str, write: Callable[[], T]) -> T:
         """Call `write`, unless another cluster has adopted the member. This call blocks."""
         self.ownership.check(path)
         return write()
 
-    def write_if_intact(self, path: str, expected: ExpectedMetadata, write: Callable[[], T]) -> T:
+    def write_if_intact[T](
+        self, path: str, expected: ExpectedMetadata, write: Callable[[], T]
+    ) -> T:
         """Call `write` unless the member was adopted or overwritten. Writing would hide that."""
         self.ownership.check(path)
         if isinstance(found := judge_metadata(path, expected), ForeignWrite):
             raise errors.OverwrittenError(found.text)
         return write()
 
-    async def run_metadata_write(self, array: ArrayId, path: str, write: Callable[[], T]) -> T:
+    async def run_metadata_write[T](self, array: ArrayId, path: str, write: Callable[[], T]) -> T:
         """Run a metadata write in a thread. It counts as in flight even after it has timed out."""
 
         def counted() -> T:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.cures import mdcadm
@@ -53,8 +53,6 @@ MIRROR_TRIES_MAX: Final = 8
 """How often a recovery tries a source that fails, since reading a bad sector can take seconds."""
 
 _ZEROED_BLOCKS_MAX: Final = 1024
-
-T = TypeVar("T")
 
 
 class GuestAreaError(MdclusterError):
@@ -213,7 +211,7 @@ class GuestAreas:
             is_complete = all(done) and not source.is_lost
             self._mirror_tries[array] = recovery, MIRROR_TRIES_MAX if is_complete else tries + 1
 
-    def _survey(self, array: ArrayId, check: Callable[[], object]) -> "_Survey":
+    def _survey(self, array: ArrayId, check: Callable[[], object]) -> _Survey:
         try:
             return _Survey(self._disks, self._disks.state(array), check)
         except MembersError as error:
@@ -244,7 +242,7 @@ class _Survey:
 
     # --- access to one member ------------------------------------------------------------------
 
-    def _if_member(self, member: Member, call: Callable[[str], T]) -> Callable[[], T]:
+    def _if_member[T](self, member: Member, call: Callable[[str], T]) -> Callable[[], T]:
         """Another disk at the member's path would pass for a member without guests."""
         disks, array, path = self.disks, self.state.uuid, self.paths[member.device]
         opened = disks.in_use_by(array).get(member.device)
@@ -258,7 +256,7 @@ class _Survey:
 
         return checked
 
-    async def _read(self, member: Member, call: Callable[[str], T]) -> T:
+    async def _read[T](self, member: Member, call: Callable[[str], T]) -> T:
         """Reads have their own queue, so that they never hold up a commit."""
         key, deadline_ms = (
             f"{self.paths[member.device]} (guests)",
@@ -289,7 +287,7 @@ class _Survey:
     def _copies_at(self, path: str) -> DirectoryCopies:
         return guest_area.read_copies(path, self.region, self.owner)
 
-    async def _read_at_known_path(self, member: Member, call: Callable[[str], T]) -> T:
+    async def _read_at_known_path[T](self, member: Member, call: Callable[[str], T]) -> T:
         if (path := self.disks.registry.path_of(member.device)) is None:
             raise MembersError(f"device {member.device} was not found on this node")
         self.paths[member.device] = path

@@ -100,7 +100,7 @@ class MemberWriter:
                 self._disks.area_caches[device] = await self._disks.run_metadata_write(
                     commit_write.state.uuid, path, checked
                 )
-        except (WriteGateClosedError, errors.NewerCommitError):
+        except WriteGateClosedError, errors.NewerCommitError:
             raise
         except errors.AdoptedByOtherClusterError as error:
             return verdicts.OwnedElsewhere(str(error))

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from mdcluster.core import effects, events
 from mdcluster.core.backoff import doubled
@@ -23,7 +23,6 @@ from mdcluster.scheduling.workers import IoTimeoutError
 log = logging.getLogger("mdcluster.runtime.effects.executor")
 
 EventCallback = Callable[[events.Event], None]
-EffectT = TypeVar("EffectT")
 Handlers = dict[type[effects.Effect], Callable[[Any], None]]
 
 _cause: ContextVar[WorkOrigin] = ContextVar("cause", default=WorkOrigin(None, Urgency.START))  # noqa: B039
@@ -68,13 +67,15 @@ class Runner(WorkQueues):
 
         super().put(key, prioritized)
 
-    def in_array_queue(self, work: Callable[[EffectT], Awaitable[None]]) -> Callable[[Any], None]:
+    def in_array_queue[EffectT](
+        self, work: Callable[[EffectT], Awaitable[None]]
+    ) -> Callable[[Any], None]:
         def put(effect: Any) -> None:
             self.put(effect.array, partial(work, effect))
 
         return put
 
-    def queue_with_result(
+    def queue_with_result[EffectT](
         self,
         key: Hashable,
         call: Callable[[EffectT], Awaitable[events.Event]],
@@ -93,7 +94,7 @@ class Runner(WorkQueues):
 
         self.put(key, work)
 
-    def queue_with_error_reply(
+    def queue_with_error_reply[EffectT](
         self,
         key: Hashable,
         call: Callable[[EffectT], Awaitable[Refusal | None]],

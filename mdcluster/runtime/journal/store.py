@@ -133,7 +133,7 @@ class JournalState:
     def records(self) -> list[Record]:
         return [self.start_record, HardStateRecord(self.hard_state), *self.entries.values()]
 
-    def copy(self) -> "JournalState":
+    def copy(self) -> JournalState:
         return JournalState(self.hard_state, dict(self.entries), self.start_record)
 
     def apply(self, record: Record) -> None:
@@ -198,7 +198,7 @@ class Store:
         self._rewrite_due = True
 
     @classmethod
-    def open(cls, state_dir: Path, *, fresh: bool) -> "Store":
+    def open(cls, state_dir: Path, *, fresh: bool) -> Store:
         """Load the journal. The file may be missing only if the node is `fresh` (has never run).
         Raise `StoreError`, and change nothing, if the journal is unreadable, corrupt or missing."""
         path = state_dir / JOURNAL

@@ -15,11 +15,11 @@ def run_mdcadm(daemon, *words):
     return run("mdcadm", f"--socket={daemon.socket}", *words)
 
 
-def mdcadm(cluster: TracedCluster, node: str, *words: str) -> "subprocess.CompletedProcess[str]":
+def mdcadm(cluster: TracedCluster, node: str, *words: str) -> subprocess.CompletedProcess[str]:
     return run("mdcadm", *words, f"--socket={cluster[node].socket}")
 
 
-def assert_succeeded(ran: "subprocess.CompletedProcess[str]") -> str:
+def assert_succeeded(ran: subprocess.CompletedProcess[str]) -> str:
     assert ran.returncode == 0, ran.stderr
     return ran.stderr
 

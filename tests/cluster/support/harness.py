@@ -55,7 +55,7 @@ class Daemon:
     clusterips: Path
     port: int
     log_lines: list[dict[str, Any]] = field(default_factory=list)
-    process: "subprocess.Popen[bytes] | None" = None
+    process: subprocess.Popen[bytes] | None = None
     launch: Callable[[list[str]], Any] = fork_server.start
     _changed: threading.Condition = field(default_factory=threading.Condition)
     _reader: threading.Thread | None = None
@@ -97,7 +97,7 @@ class Daemon:
         self._reader = threading.Thread(target=self._read, args=(self.process,), daemon=True)
         self._reader.start()
 
-    def _read(self, process: "subprocess.Popen[bytes]") -> None:
+    def _read(self, process: subprocess.Popen[bytes]) -> None:
         assert process.stderr is not None
         for raw in process.stderr:
             try:

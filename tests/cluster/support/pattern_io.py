@@ -30,7 +30,7 @@ def pattern_io(cluster, command, node="a"):
 
     try:
         return asyncio.run(asyncio.wait_for(run(), TIMEOUT_S))
-    except (NbdConnectError, NbdDisconnectedError, NbdRequestError):
+    except NbdConnectError, NbdDisconnectedError, NbdRequestError:
         return False
 
 

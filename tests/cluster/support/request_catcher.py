@@ -19,7 +19,7 @@ class RequestCatcher:
         self._server.listen(1)
         self._server.settimeout(TIMEOUT_S)
 
-    def catch(self, client: "subprocess.Popen[bytes]") -> bytes:
+    def catch(self, client: subprocess.Popen[bytes]) -> bytes:
         """Return the client's request, after killing the client without a reply."""
         with self._server, self._server.accept()[0] as connection:
             connection.settimeout(TIMEOUT_S)

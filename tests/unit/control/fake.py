@@ -28,7 +28,7 @@ class FakeDaemon:
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._end = asyncio.Event()
 
-    def __enter__(self) -> "FakeDaemon":
+    def __enter__(self) -> FakeDaemon:
         self._thread.start()
         assert self._ready.wait(READY_MAX_S)
         return self

@@ -80,7 +80,7 @@ class RawClient:
         self.writer = writer
 
     @classmethod
-    async def connect(cls, path: Path) -> "RawClient":
+    async def connect(cls, path: Path) -> RawClient:
         return cls(*await asyncio.open_unix_connection(path, limit=2 * LINE_MAX_BYTES))
 
     def send(self, number: int, verb: str, **args: Any) -> None:

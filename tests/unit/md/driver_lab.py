@@ -2,7 +2,6 @@
 
 import asyncio
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import FailureKind
@@ -20,10 +19,8 @@ from tests.unit.md.driver_suite import (
     TIMEOUT_S,
 )
 
-D = TypeVar("D", bound=Driver)
 
-
-class DriverLab(Generic[D]):
+class DriverLab[D: Driver]:
     """A driver whose members are backed by files. The lab also receives the driver's events."""
 
     driver: D

@@ -86,7 +86,7 @@ class Player:
     """Runs one script on a fresh bench. Closing the bench ends any calls that are still waiting."""
 
     bench: TraceBench
-    _waiting: dict[str, "asyncio.Task[str]"] = field(default_factory=dict)
+    _waiting: dict[str, asyncio.Task[str]] = field(default_factory=dict)
     _failures_seen: int = 0
     _state: ArrayState = field(default_factory=array)  # the array's committed state
 

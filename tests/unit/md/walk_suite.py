@@ -59,7 +59,7 @@ SEEDS = int(os.environ.get("MDCLUSTER_WALKS", "2"))
 class Walk:
     """A walk on one array. After `begin`, each `step` makes a change or runs a pending sync."""
 
-    def __init__(self, lab: "Lab", level: int, disks: int, seed: int) -> None:
+    def __init__(self, lab: Lab, level: int, disks: int, seed: int) -> None:
         self.random = random.Random(seed)
         self.history: list[str] = []
         self._lab = lab

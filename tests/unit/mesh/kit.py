@@ -127,7 +127,7 @@ class Node:
         """Give connections that are accepted from now on only a moment to send their HELLO."""
         self.mesh.limits = replace(self.mesh.limits, hello_ms=100, handshake_ms=100)
 
-    def has_peers(self, *others: "Node") -> bool:
+    def has_peers(self, *others: Node) -> bool:
         return sorted(self.up) == sorted(other.me.node for other in others)
 
     def states(self) -> list[LinkState]:

@@ -85,7 +85,7 @@ class Boot:
         await self.daemon.__aexit__()
         self.daemon = None
 
-    async def start_suspended_write(self, block: int) -> "asyncio.Task[None]":
+    async def start_suspended_write(self, block: int) -> asyncio.Task[None]:
         """Start a write to `block`, assert that md suspends it, and return its task."""
         assert self.client is not None
         task = asyncio.create_task(write(self.client, block, b"h"))

@@ -244,7 +244,7 @@ def test_decode_as() -> None:
 
 @dataclass(frozen=True)
 class Recursive:
-    inner: "tuple[Recursive, ...]"
+    inner: tuple[Recursive, ...]
 
 
 @dataclass
@@ -264,7 +264,7 @@ class Mixed:
 
 @dataclass(frozen=True)
 class UnresolvableHint:
-    x: "NotThere"  # type: ignore[name-defined]  # noqa: F821
+    x: NotThere  # type: ignore[name-defined]  # noqa: F821
 
 
 @dataclass(frozen=True)

@@ -80,7 +80,7 @@ def measure(run: RunOptions) -> Iterator[Round]:
 def _measure(figure: Comparison, stack: Stack, run: RunOptions) -> dict[str, float]:
     try:
         return figure.measure(stack)
-    except (AssertionError, LabError, MdclusterError):
+    except AssertionError, LabError, MdclusterError:
         if isinstance(stack, Mdcluster):
             run.progress(stack.cluster.logs())
         for guest in stack.lab.guests:

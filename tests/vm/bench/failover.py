@@ -80,7 +80,7 @@ def measure(run):
             hosts.install()
             while True:
                 yield {event: _measure_event(hosts, event, run) for event in TARGETS_S}
-        except (AssertionError, LabError):
+        except AssertionError, LabError:
             run.progress(hosts.logs())
             raise
 

@@ -64,7 +64,7 @@ def measure(run: RunOptions) -> Iterator[Round]:
                 hosts = ManyFailovers(lab, count)
                 try:
                     figures = _set_up(hosts, run) | _idle(hosts, run) | _power_cut(hosts, run)
-                except (AssertionError, LabError):
+                except AssertionError, LabError:
                     run.progress(hosts.logs())
                     raise
             run.progress(f"{count} failovers: { {key: round(x, 1) for key, x in figures.items()} }")

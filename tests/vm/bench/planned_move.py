@@ -84,7 +84,7 @@ def measure(run):
             hosts.install()
             while True:
                 yield _measure_round(hosts, run)
-        except (AssertionError, LabError):
+        except AssertionError, LabError:
             run.progress(hosts.logs())
             raise
 

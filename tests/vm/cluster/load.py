@@ -113,7 +113,7 @@ class Load:
                 process.wait(STOP_TIMEOUT_S)
                 raise LabTimeoutError(f"{name}: clients do not end\n{process.tail()}")
             self.reports[name] = json.loads(process.output().splitlines()[-1])
-        except (LabError, ValueError, IndexError):
+        except LabError, ValueError, IndexError:
             if not quiet:
                 raise
             return {}
@@ -126,7 +126,7 @@ class Load:
         process = self._running[name]
         try:
             self.reports[name] = json.loads(process.guest.read_text(STATUS))
-        except (LabError, ValueError):
+        except LabError, ValueError:
             return {}
         self._check(name)
         return self.reports[name]

@@ -39,7 +39,7 @@ class Proof:
         """Make all nodes run the array on two members. A new array is still resyncing."""
         try:
             self._wait_until_healthy()
-        except (AssertionError, LabError, ControlError, OSError):
+        except AssertionError, LabError, ControlError, OSError:
             self._rebuild()
 
     def _wait_until_healthy(self) -> None:

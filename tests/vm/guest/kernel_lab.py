@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from mdcluster.core.model.changes import FailureKind
 from mdcluster.core.model.ids import DeviceId
@@ -32,7 +32,6 @@ from tests.unit.md.driver_suite import (
     TIMEOUT_S,
 )
 
-T = TypeVar("T")
 OBSERVE_S = 1.0
 """How long a test waits to confirm that something does not happen."""
 DISKS = 9
@@ -275,7 +274,7 @@ class KernelLab(DriverLab[KernelDriver]):
         """Write with O_DIRECT in a thread, because the write may block."""
         await self._in_thread(self._write, offset_bytes, data)
 
-    async def _in_thread(self, call: Callable[..., T], *args: Any) -> T:
+    async def _in_thread[T](self, call: Callable[..., T], *args: Any) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._io_threads, call, *args)
 
     def _write(self, offset_bytes: int, data: bytes) -> None:

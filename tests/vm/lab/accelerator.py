@@ -86,6 +86,6 @@ def _boots(command: list[str]) -> bool:
             timeout=PROBE_LIMIT_S,
             check=False,
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False
     return BOOTED_MARKER in done.stdout

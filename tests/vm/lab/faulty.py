@@ -35,7 +35,7 @@ dmsetup resume {name}
 class FaultyDisk:
     """One guest's view of a shared disk. A reboot of the guest clears all faults."""
 
-    def __init__(self, guest: "Guest", disk: Disk, name: str) -> None:
+    def __init__(self, guest: Guest, disk: Disk, name: str) -> None:
         self._guest = guest
         self._lock = threading.Lock()
         self._faults = Faults()

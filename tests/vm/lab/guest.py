@@ -221,7 +221,7 @@ class Guest:
 
     def spawn(
         self, name: str, command: Command, *, log: str = "", env: Mapping[str, str] | None = None
-    ) -> "GuestProcess":
+    ) -> GuestProcess:
         """Start a background process. Its output is appended to the file `log` in the guest."""
         log = log or f"/run/lab/{name}.log"
         message: Message = {"do": "spawn", "name": name, "argv": _argv(command), "log": log}

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 from tests.vm.lab.accelerator import accelerator, uses_uml
 from tests.vm.lab.boot import address_of, boot_env, compile_checkout, mac_of
@@ -26,7 +26,6 @@ from tests.vm.lab.qemu import Drive, Machine
 NODES_MAX = 16
 MEMORY_MIB = 512
 PERSIST = "persist.raw"
-T = TypeVar("T")
 
 
 class Lab:
@@ -172,7 +171,7 @@ class Lab:
         for guest in self.guests:
             guest.wait_ready(timeout_s)
 
-    def each(self, work: Callable[[Guest], T]) -> list[T]:
+    def each[T](self, work: Callable[[Guest], T]) -> list[T]:
         """Call `work` for all guests in parallel. Return the results, or raise the first error."""
         with ThreadPoolExecutor(NODES_MAX) as pool:
             return list(pool.map(work, self.guests))

@@ -22,7 +22,7 @@ class SpawnRequest:
     command: Sequence[str]
     log: Path
     fds: Sequence[int]
-    started: "Future[subprocess.Popen[bytes]]" = field(default_factory=Future)
+    started: Future[subprocess.Popen[bytes]] = field(default_factory=Future)
 
 
 class Spawner:
@@ -37,7 +37,7 @@ class Spawner:
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
 
-    def start(self, order: SpawnRequest) -> "subprocess.Popen[bytes]":
+    def start(self, order: SpawnRequest) -> subprocess.Popen[bytes]:
         with self._lock:
             if self._thread is None:
                 self._thread = threading.Thread(target=self._serve, name="parent", daemon=True)
@@ -54,7 +54,7 @@ class Spawner:
                 order.started.set_exception(LabError(f"{order.command[0]}: {error}"))
 
 
-def _popen(order: SpawnRequest) -> "subprocess.Popen[bytes]":
+def _popen(order: SpawnRequest) -> subprocess.Popen[bytes]:
     setpriv = shutil.which("setpriv")
     if setpriv is None:
         raise LabError("setpriv is missing: install util-linux")
@@ -72,6 +72,6 @@ def _popen(order: SpawnRequest) -> "subprocess.Popen[bytes]":
 _spawner = Spawner()
 
 
-def start(command: Sequence[str], log: Path, fds: Sequence[int] = ()) -> "subprocess.Popen[bytes]":
+def start(command: Sequence[str], log: Path, fds: Sequence[int] = ()) -> subprocess.Popen[bytes]:
     """Start a command that appends its output to `log` and inherits the descriptors `fds`."""
     return _spawner.start(SpawnRequest(command, log, fds))

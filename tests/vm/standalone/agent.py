@@ -273,7 +273,7 @@ def _feed(pipe: IO[bytes], data: bytes) -> None:
         pass  # The command has exited or closed its stdin.
 
 
-def _wait_or_kill(process: "subprocess.Popen[bytes]", timeout_s: float) -> tuple[int | None, str]:
+def _wait_or_kill(process: subprocess.Popen[bytes], timeout_s: float) -> tuple[int | None, str]:
     """Return (exit code, ""), or kill on timeout and return (None, the kernel stack if stuck)."""
     try:
         # `Popen.wait` polls, which would take a few percent of an emulated CPU.

@@ -62,7 +62,7 @@ class OutcomeCause:
     devices: tuple[DeviceId, ...] = ()
     detail: str = ""  # the node's own words, from its facts
     was_seen: bool = False  # the defect showed in a real start or fence, not in a check
-    by_hand: "OutcomeCause | None" = (
+    by_hand: OutcomeCause | None = (
         None  # with `NO_FAILOVER`: why no command could move the array either
     )
 

@@ -37,7 +37,7 @@ class Side:
     given_up: frozenset[DeviceId] = frozenset()  # lost only because another side has failed them
     has_carrier: bool = True
 
-    def without(self, failed: Set[DeviceId]) -> "Side":
+    def without(self, failed: Set[DeviceId]) -> Side:
         return replace(self, lost=self.lost.union(failed), given_up=frozenset(failed) - self.lost)
 
 

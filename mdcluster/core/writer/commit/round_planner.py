@@ -422,7 +422,7 @@ class RoundPlanner:
         change: StartArray,
         state: ArrayState,
         force: bool,
-        done: Callable[["StartPlan | Refusal"], None],
+        done: Callable[[StartPlan | Refusal], None],
     ) -> None:
         """Dry-run a start: the nodes open the members and then close them again."""
 
@@ -434,7 +434,7 @@ class RoundPlanner:
 
     def _plan_start(
         self, change: Change, state: ArrayState, round_: Round, why: Refusal | None, force: bool
-    ) -> "StartPlan | Refusal":
+    ) -> StartPlan | Refusal:
         """Evaluate the replies of the nodes that opened the members."""
         unlisted = _omitted_members(change, state)
         found = {x: unlisted | lacks for x, lacks in self._missing_by_node(round_, force).items()}

@@ -69,7 +69,7 @@ class Round:
     kind: RoundKind
     array: ArrayId
     participants: set[Incarnation]
-    on_done: "OnRoundDone"
+    on_done: OnRoundDone
     deadline_ms: int
     resend_ms: int
     message: Prepare | Probe | None = None

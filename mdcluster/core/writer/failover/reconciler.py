@@ -81,7 +81,7 @@ class _Progress:
     move: _PlannedMove | None = None
     takeover_ms: int | None = None
     fault_since_ms: int | None = None
-    peer: "_Progress | None" = None  # the same notes on a migration's second holder
+    peer: _Progress | None = None  # the same notes on a migration's second holder
 
 
 class FailoverReconciler:

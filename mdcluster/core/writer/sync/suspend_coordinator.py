@@ -73,7 +73,7 @@ class SuspendCoordinator:
         waited_ms = self._env.now_ms - max(self.requested_ms, self._turn_ended_ms)
         return bool(self._unconfirmed_nodes) and waited_ms >= self._env.timing.hold_deadline_ms
 
-    def continue_from(self, former: "SuspendCoordinator") -> None:
+    def continue_from(self, former: SuspendCoordinator) -> None:
         """Inherit a stopped sync's turn and request count, as its last request may be running."""
         self.node_with_turn = former.node_with_turn
         self.request_count = max(self.request_count, former.request_count)

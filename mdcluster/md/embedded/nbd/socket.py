@@ -102,7 +102,7 @@ class StreamSocket:
         self._bytes_since_yield += count
         return count
 
-    def _until_readable(self) -> "asyncio.Future[None]":
+    def _until_readable(self) -> asyncio.Future[None]:
         """Wait for input. Unlike `loop.sock_recv_into`, leave the socket in the loop's selector."""
         if not self._reader_registered:
             self._reader_registered = True

@@ -9,13 +9,11 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.md.results import DriverError
 from mdcluster.scheduling.scheduler import start_at_once
-
-T = TypeVar("T")
 
 DROPPED_READ_WAIT_S: Final = 1.0
 
@@ -37,7 +35,7 @@ class DirectIo:
         finally:
             self._requests.discard(caller)
 
-    def read(self, device: DeviceId, path: str, read: Callable[[], T]) -> T:
+    def read[T](self, device: DeviceId, path: str, read: Callable[[], T]) -> T:
         """Return the result of `read`. Raise DriverError if it hangs on a dropped member."""
         outcome: Future[T] = Future()
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from mdcluster.core.model.ids import ARRAYS_MAX
 from mdcluster.md.kernel.array import KernelArray
@@ -22,7 +22,6 @@ from mdcluster.scheduling.tasks import start_job
 from mdcluster.scheduling.workers import Workers
 
 log = logging.getLogger("mdcluster.md.kernel.driver")
-T = TypeVar("T")
 
 THREADS_PER_ARRAY: Final = 8
 """The worker threads allowed per array. Sync steps, suspended ranges, error gates and member checks
@@ -49,7 +48,7 @@ class Lane:
     threads: Threads
     key: str
 
-    async def run(
+    async def run[T](
         self,
         call: Callable[[], T],
         extend: Callable[[], bool] = lambda: False,
@@ -117,11 +116,11 @@ class Calls:
         """Return the array's main lane, or the one for `purpose`, which timeouts then name."""
         return Lane(self.threads, f"{purpose} {self._array.md.dir.name}".lstrip())
 
-    async def run(self, call: Callable[[], T], deadline_ms: int = 0) -> T:
+    async def run[T](self, call: Callable[[], T], deadline_ms: int = 0) -> T:
         # A copy in user space bypasses the error gates, so they do not show its slow requests.
         return await self.lane().run(call, self.while_md_waits(self._stop_awaits_copy), deadline_ms)
 
-    async def run_to_end(self, call: Callable[[], T]) -> T:
+    async def run_to_end[T](self, call: Callable[[], T]) -> T:
         """Run a call whose outcome the driver must record, and give up only once md has hung."""
         lane, keep_waiting = self.lane(), self.while_md_waits(lambda: True)
         while not await lane.wait_for_timed_out_call() and keep_waiting():

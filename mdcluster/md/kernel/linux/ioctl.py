@@ -42,7 +42,7 @@ class MdDevice:
         """Drop the clean pages, and start the writeback of dirty pages. This may raise OSError."""
         helper.call(syscalls.drop_page_cache, self._handle)
 
-    def __enter__(self) -> "MdDevice":
+    def __enter__(self) -> MdDevice:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -63,7 +63,8 @@ def test_an_adopted_array_runs_on_all_nodes_that_verified_it() -> None:
         (adopt_change(raid_disks=0), "takes 1 to"),
         (
             adopt_change(
-                running=INCARNATIONS, slots=tuple(map(BitmapSlot, range(3), INCARNATIONS))
+                running=INCARNATIONS,
+                slots=tuple(map(BitmapSlot, range(3), INCARNATIONS, strict=False)),
             ),
             "the request does not describe a plain md array",
         ),

@@ -39,7 +39,7 @@ class FakeDevice:
         self.feed_error: OSError | None = None
         self.fails_set_up = False
 
-    def open(self) -> "FakeDevice":
+    def open(self) -> FakeDevice:
         self.log.append("open")
         return self
 

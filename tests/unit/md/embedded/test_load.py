@@ -90,7 +90,7 @@ class Load:
         for block, sequence in enumerate(self.issued):
             assert sequence_of(block, image[block * BLOCK :][:BLOCK]) == sequence
 
-    def run(self, count: int) -> "asyncio.Future[list[None]]":
+    def run(self, count: int) -> asyncio.Future[list[None]]:
         return asyncio.gather(*(self.worker(number, count) for number in range(WORKERS)))
 
 

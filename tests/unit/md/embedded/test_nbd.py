@@ -141,14 +141,14 @@ class RawClient:
         self.reader, self.writer = reader, writer
 
     @classmethod
-    async def connect(cls, path: Path, *first: bytes) -> "RawClient":
+    async def connect(cls, path: Path, *first: bytes) -> RawClient:
         client = cls(*await asyncio.open_unix_connection(path))
         await client.reader.readexactly(nbd_codec.GREETING_BYTES)
         client.writer.writelines(first)
         return client
 
     @classmethod
-    async def connect_and_negotiate(cls, path: Path) -> "RawClient":
+    async def connect_and_negotiate(cls, path: Path) -> RawClient:
         client = await cls.connect(path, CLIENT_FLAGS, GO)
         assert (await client.option_reply())[0] == OptionReply.INFO
         assert (await client.option_reply())[0] == OptionReply.ACK

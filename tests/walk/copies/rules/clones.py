@@ -20,7 +20,11 @@ def sound_members(steps):
     detail, in_sync = steps.rig.detail(), steps.members(MemberStateName.IN_SYNC)
     contents = {tuple(disk.blocks()) for disk in in_sync}
     is_quiet = detail.health is Health.HEALTHY and detail.running and in_sync == steps.intact()
-    return in_sync if is_quiet and len(contents) == 1 and not any(map(is_bad, *contents)) else []
+    return (
+        in_sync
+        if is_quiet and len(contents) == 1 and not any(map(is_bad, *contents, strict=True))
+        else []
+    )
 
 
 @contextmanager
