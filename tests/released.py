@@ -1,6 +1,7 @@
 """Earlier releases, installed from the git history."""
 
 import fcntl
+import os
 import shutil
 import subprocess
 import sys
@@ -23,6 +24,12 @@ RELEASES = {
 PREVIOUS = list(RELEASES)[-1]
 ROOT = Path(__file__).parents[1]
 CACHE = ROOT / ".pytest_cache/releases"
+# The releases ran on Debian's Python, which has these calls. The tests' Python may lack them.
+ADD_MISSING_CALLS = """
+import signal
+os.pidfd_open, os.memfd_create = pidfd_open, memfd_create
+signal.pidfd_send_signal = pidfd_send_signal
+"""
 
 
 def marked(*in_ci):
@@ -50,6 +57,9 @@ def install(target, commit, version=None):
     metadata = target / f"mdcluster-{version}.dist-info/METADATA"
     metadata.parent.mkdir()
     metadata.write_text(f"Metadata-Version: 2.1\nName: mdcluster\nVersion: {version}\n")
+    if not hasattr(os, "pidfd_open"):
+        calls = (ROOT / "mdcluster/host/linux_calls.py").read_text()
+        (target / "sitecustomize.py").write_text(calls + ADD_MISSING_CALLS)
     return ["env", f"PYTHONPATH={target}", sys.executable, "-P"]
 
 

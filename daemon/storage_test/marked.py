@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from mdcluster.control.storage_test import AREA_MIB, StorageTestError
+from mdcluster.host import linux_calls
 from mdcluster.metadata.device import open_without_udev
 from mdcluster.metadata.superblock import BLOCK
 
@@ -75,7 +76,7 @@ class MarkedDisk:
         """Write if the mark is still there. Return the seconds that the write itself took."""
         self.check_mark()
         began_s = time.monotonic()
-        self._write(block, data, os.RWF_DSYNC if fua else 0)
+        self._write(block, data, linux_calls.RWF_DSYNC if fua else 0)
         return time.monotonic() - began_s
 
     def write_despite_reservation(self, block: int, data: bytes) -> None:
@@ -85,7 +86,7 @@ class MarkedDisk:
         except OSError as error:
             if error.errno != errno.EBADE:
                 raise
-        self._write(block, data, os.RWF_DSYNC)
+        self._write(block, data, linux_calls.RWF_DSYNC)
 
     def flush(self) -> None:
         os.fdatasync(self._fd)
@@ -101,7 +102,7 @@ class MarkedDisk:
         assert 0 <= block < AREA_BLOCKS and len(data) == BLOCK
         with mmap.mmap(-1, BLOCK) as buffer:
             buffer[:] = data
-            if os.pwritev(self._fd, [buffer], block * BLOCK, flags) != BLOCK:
+            if linux_calls.pwrite_with_flags(self._fd, buffer, block * BLOCK, flags) != BLOCK:
                 raise OSError(errno.EIO, "short write")
 
 

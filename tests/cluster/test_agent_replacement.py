@@ -9,6 +9,7 @@ from itertools import groupby
 
 import pytest
 
+from mdcluster.host import linux_calls
 from tests import released
 from tests.cluster.support.failovers import Failover
 
@@ -56,8 +57,8 @@ def old_agent(cluster, python, node):
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as agent:
         try:
             agent.stdout.readline()
-            with open(os.pidfd_open(cluster.agent_pid(node))) as current:
-                signal.pidfd_send_signal(current.fileno(), signal.SIGKILL)
+            with open(linux_calls.pidfd_open(cluster.agent_pid(node))) as current:
+                linux_calls.pidfd_send_signal(current.fileno(), signal.SIGKILL)
                 select.select([current], [], [])
             os.write(agent.stdin.fileno(), b"\n")
             cluster.until(lambda: cluster.agent_pid(node) == agent.pid, "the old agent runs")
@@ -86,7 +87,7 @@ def test_the_services_keep_running_while_the_agent_is_replaced(cluster, old_pyth
 
 def test_the_new_agent_stops_the_services_of_a_daemon_that_dies_meanwhile(cluster, old_python):
     with old_agent(cluster, old_python, "a") as agent:
-        with open(os.pidfd_open(agent.pid)) as pidfd:
+        with open(linux_calls.pidfd_open(agent.pid)) as pidfd:
             assert select.select([pidfd], [], [], 60)[0]
         cluster["a"].kill()
         assert agent.wait() == -signal.SIGTERM

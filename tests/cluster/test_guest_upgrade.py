@@ -19,6 +19,7 @@ from mdcluster.failover.guests.bundles import expanded
 from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.sets import StoredSets, failovers_with_sets
 from mdcluster.failover.model.records import Mailbox
+from mdcluster.host import linux_calls
 from tests import released
 from tests.cluster.support.commands import create, refusal
 from tests.cluster.support.fork_server import run
@@ -149,8 +150,8 @@ class Upgrading(Hypervisors):
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as agent:
             try:
                 agent.stdout.readline()
-                with open(os.pidfd_open(self.agent_pid(node))) as current:
-                    signal.pidfd_send_signal(current.fileno(), signal.SIGKILL)
+                with open(linux_calls.pidfd_open(self.agent_pid(node))) as current:
+                    linux_calls.pidfd_send_signal(current.fileno(), signal.SIGKILL)
                     select.select([current], [], [])
                 os.write(agent.stdin.fileno(), b"\n")
                 self.until(lambda: self.agent_pid(node) == agent.pid, "the old agent runs")

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.daemon.secret_files import open_to_others, tls_secrets
+from mdcluster.host import linux_calls
 from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.tools.mdcadm import main
 from mdcluster.tools.serve.relay import Relay
@@ -70,12 +71,12 @@ class Server:
     def child(self):
         """Yield a pidfd of the server's qemu-nbd, which becomes readable when qemu-nbd exits."""
         pid = self.process.pid
-        pidfd = os.pidfd_open(int(Path(f"/proc/{pid}/task/{pid}/children").read_text()))
+        pidfd = linux_calls.pidfd_open(int(Path(f"/proc/{pid}/task/{pid}/children").read_text()))
         try:
             yield pidfd
         finally:
             with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+                linux_calls.pidfd_send_signal(pidfd, signal.SIGKILL)
             os.close(pidfd)
 
     def until(self, *states):
@@ -238,12 +239,13 @@ def test_a_surviving_qemu_nbd_cannot_reach_a_later_activation(cluster):
             send_write(client, 1)
             assert not select.select([client], [], [], 0.3)[0]
             server.process.send_signal(signal.SIGSTOP)
-            signal.pidfd_send_signal(child, signal.SIGSTOP)
+            linux_calls.pidfd_send_signal(child, signal.SIGSTOP)
             victim.kill()
             victim.start()
             cluster.until(lambda: mdcadm_succeeds(victim, "--activate"), "the next activation")
             assert local_io(victim, "write -P 2 0 4k")
-            signal.pidfd_send_signal(child, signal.SIGCONT)  # qemu-nbd reconnects now and in 1 s.
+            # qemu-nbd reconnects now and in 1 s.
+            linux_calls.pidfd_send_signal(child, signal.SIGCONT)
             assert local_io(victim, "sleep 1500", "read -P 2 0 4k")
             server.process.send_signal(signal.SIGCONT)
             assert client.recv(16) == b"", "neither a success nor an error"
@@ -256,14 +258,15 @@ def test_qemu_nbd_dies_with_its_parent_and_the_next_server_cleans_up(cluster):
     with Server(node, "r") as server:
         server.until("listening")
         with server.connection(), server.child() as child:
-            signal.pidfd_send_signal(child, signal.SIGSTOP)  # qemu-nbd must not exit due to EOF.
+            # qemu-nbd must not exit due to EOF.
+            linux_calls.pidfd_send_signal(child, signal.SIGSTOP)
             server.process.kill()
             server.process.wait()
             assert select.select([child], [], [], TIMEOUT_S)[0]
     with Server(node, "r") as server:
         server.until("listening")
         with server.connection() as client, server.child() as child:
-            signal.pidfd_send_signal(child, signal.SIGKILL)
+            linux_calls.pidfd_send_signal(child, signal.SIGKILL)
             assert client.recv(16) == b""
         assert qemu_io(server, "write 0 4k", TIMEOUT_S)
 

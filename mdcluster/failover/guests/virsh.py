@@ -16,6 +16,7 @@ from xml.etree import ElementTree
 
 from mdcluster.failover.guests.domain import GuestError, Machine
 from mdcluster.failover.host.commands import CommandOutcome
+from mdcluster.host import linux_calls
 
 URI: Final = "qemu:///system"
 QUERY_TIMEOUT_MS: Final = 20_000
@@ -242,7 +243,7 @@ async def as_file(text: str) -> AsyncIterator[str]:
 
     Nothing is written to disk, since a definition may hold passwords.
     """
-    fd = os.memfd_create("xml")
+    fd = linux_calls.memfd_create("xml")
     try:
         os.write(fd, text.encode())
         yield f"/proc/{os.getpid()}/fd/{fd}"

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, Self
 
+from mdcluster.host import linux_calls
 from mdcluster.host.processes import stat_fields
 
 log = logging.getLogger("mdcluster.daemon")
@@ -155,7 +156,7 @@ class Commands:
     async def _capture(
         self, argv: tuple[str, ...], kind: _Kind, stdin: int = subprocess.DEVNULL
     ) -> CommandOutcome:
-        with open(os.memfd_create("output"), encoding="utf-8", errors="replace") as output:
+        with open(linux_calls.memfd_create("output"), encoding="utf-8", errors="replace") as output:
             code = await self._wait(_spawn(argv, {}, output, stdin), kind)
             output.seek(0)
             return CommandOutcome(code, output.read())
@@ -164,7 +165,8 @@ class Commands:
         marker = self._directory / f"{self._owner}.{process.pid}.{kind}"
         with suppress(OSError):  # A full run directory must not prevent a stop.
             marker.write_text(_start_time(process.pid))
-        loop, ended, pidfd = asyncio.get_running_loop(), asyncio.Event(), os.pidfd_open(process.pid)
+        loop, ended = asyncio.get_running_loop(), asyncio.Event()
+        pidfd = linux_calls.pidfd_open(process.pid)
 
         def reap() -> None:
             loop.remove_reader(pidfd)

@@ -15,6 +15,8 @@ import sys
 from itertools import count
 from typing import IO, Final, NamedTuple, cast
 
+from mdcluster.host import linux_calls
+
 log = logging.getLogger("mdcluster.daemon")
 
 PROGRAM: Final = """\
@@ -86,7 +88,7 @@ class _Child:
         self._serials = count()
         self._partial_line = b""
         self._loop = asyncio.get_running_loop()
-        self._pidfd = os.pidfd_open(self.process.pid)
+        self._pidfd = linux_calls.pidfd_open(self.process.pid)
         os.set_blocking(self._requests.fileno(), False)
         self._loop.add_reader(self._answers, self._read_answers)
         self._loop.add_reader(self._pidfd, self._reap)

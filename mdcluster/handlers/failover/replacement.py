@@ -23,6 +23,7 @@ from mdcluster.core.model.failover import Action, Duty, ServiceState
 from mdcluster.failover.model.installation import is_outdated
 from mdcluster.failover.model.records import Job, Plan, Progress, Report
 from mdcluster.handlers.failover.launcher import Launcher
+from mdcluster.host import linux_calls
 from mdcluster.scheduling.clock import boottime_ms
 
 log = logging.getLogger("mdcluster.daemon")
@@ -60,13 +61,13 @@ class Replacer:
             await asyncio.sleep(POLL_S)
 
     def _replace(self, agent: socket.socket, pid: int) -> None:
-        pidfd = os.pidfd_open(pid)
+        pidfd = linux_calls.pidfd_open(pid)
         try:
             # While the connection is open, the agent lives, so nobody else has got its ID.
             if not _has_hung_up(agent):
                 log.info("replacing the failover agent, which is not the installed version")
                 self._launcher.launch_successor()
-                signal.pidfd_send_signal(pidfd, signal.SIGTERM)
+                linux_calls.pidfd_send_signal(pidfd, signal.SIGTERM)
         finally:
             os.close(pidfd)
 

@@ -19,6 +19,7 @@ import threading
 from functools import cache
 from pathlib import Path
 
+from mdcluster.host import linux_calls
 from tests.cluster.support import delays
 from tests.timings import TIMEOUT_S
 
@@ -58,7 +59,7 @@ class ForkedProcess:
         with self._reaping:
             if self.returncode is not None:
                 return self.returncode
-            handle = open(os.pidfd_open(self.pid), "rb")  # noqa: SIM115
+            handle = open(linux_calls.pidfd_open(self.pid), "rb")  # noqa: SIM115
         with handle, select.epoll() as ended:
             ended.register(handle, select.EPOLLIN)
             if not ended.poll(timeout):
@@ -83,7 +84,7 @@ def run(command):
     if not (request := _request_for(command)):
         options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
         return subprocess.run(command, timeout=TIMEOUT_S, check=False, **options)
-    with open(os.memfd_create("out")) as out, open(os.memfd_create("err")) as err:
+    with open(linux_calls.memfd_create("out")) as out, open(linux_calls.memfd_create("err")) as err:
         process = ForkedProcess(_fork(request, out.fileno(), err.fileno()), None)
         try:
             code = process.wait(TIMEOUT_S)

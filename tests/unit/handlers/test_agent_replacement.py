@@ -25,6 +25,7 @@ from mdcluster.failover.model.records import (
 )
 from mdcluster.handlers.failover import replacement
 from mdcluster.handlers.failover.replacement import Replacer, is_steady
+from mdcluster.host import linux_calls
 from mdcluster.scheduling.clock import boottime_ms
 
 JOB = Job("r", 1, Action.RUN)
@@ -86,7 +87,7 @@ async def test_an_agent_with_its_predecessors_stamp_is_replaced_once(rig):
 
 
 async def test_a_daemon_replaces_only_one_agent(rig, monkeypatch):
-    monkeypatch.setattr(signal, "pidfd_send_signal", Mock())
+    monkeypatch.setattr(linux_calls, "pidfd_send_signal", Mock())
     assert (await rig.replace(), await rig.replace()) == (1, 1)
 
 
@@ -101,7 +102,7 @@ async def test_an_agent_stays_while_the_daemons_code_is_not_installed(rig, monke
 
 
 async def test_an_agent_stays_if_its_successor_cannot_be_launched(rig, monkeypatch):
-    monkeypatch.setattr(signal, "pidfd_send_signal", send := Mock())
+    monkeypatch.setattr(linux_calls, "pidfd_send_signal", send := Mock())
     rig.launcher.launch_successor.side_effect = OSError("no memory")
     await rig.replace()
     assert not send.called

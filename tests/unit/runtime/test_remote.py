@@ -8,12 +8,12 @@ import pytest
 
 from mdcluster.control.json_formats import JsonFormat
 from mdcluster.errors import MdclusterError
+from mdcluster.handlers.failover.set_exchange import GUESTS_BUNDLE
 from mdcluster.runtime.calls import (
     CHECKUP,
     FAILOVER_CHECK,
     FAILOVER_USERS,
     FALL_SILENT,
-    GUESTS_BUNDLE,
 )
 from mdcluster.runtime.remote import CONCURRENT_CALLS_MAX, ArgumentFormat, CallRequest, RemoteCalls
 from tests.support.remote_calls import LinkedCalls

@@ -4,6 +4,8 @@ import ctypes
 import os
 import struct
 
+from mdcluster.host import linux_calls
+
 READ, WRITE, FSYNC = 0, 1, 2
 IO_SETUP, IO_GETEVENTS, IO_SUBMIT = 206, 208, 209
 IOCB = struct.Struct("=QIIHhIQQqQII")
@@ -51,7 +53,7 @@ class Context:
     def write_fua(self, fd, buffer, offset):
         """Do one FUA write. A synchronous O_DSYNC write would be followed by a flush. md blocks
         that flush after a failure, which would hide an early acknowledgement."""
-        self.submit([request(0, WRITE, fd, buffer, offset, os.RWF_DSYNC)])
+        self.submit([request(0, WRITE, fd, buffer, offset, linux_calls.RWF_DSYNC)])
         ((_, result),) = self.completions()
         if result < 0:
             raise OSError(-result, os.strerror(-result))

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from mdcluster.core.model.array import MemberState, SyncKind
+from mdcluster.host import linux_calls
 from mdcluster.host.blockdev import read_attribute
 from mdcluster.md.kernel.bad_sectors.rewrite_log import logged_rewrites
 from mdcluster.md.kernel.device import deletion
@@ -371,7 +372,7 @@ async def test_nonblocking_writes_do_not_reach_the_members(lab):
     fd = os.open("/dev/md_data", os.O_WRONLY | os.O_DIRECT)
     try:
         with mmap.mmap(-1, BLOCK) as zeros, pytest.raises(OSError):
-            os.pwritev(fd, [zeros], 0, os.RWF_NOWAIT)
+            linux_calls.pwrite_with_flags(fd, zeros, 0, flags=8)  # RWF_NOWAIT
     finally:
         os.close(fd)
     assert all(lab.data_of(member(n).device).startswith(OLD) for n in (0, 1))

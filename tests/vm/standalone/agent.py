@@ -1,7 +1,7 @@
 """The lab's agent in a guest, which serves concurrent requests from a virtio-serial port.
 
-The guest's init runs it as `python -I -S agent.py`, so it may import only the standard library and
-this package. Its hello message tells the lab that the guest is ready.
+The guest's init runs it as `python -I -S agent.py`, so it may import only the standard library,
+this package and `linux_calls`. Its hello message tells the lab that the guest is ready.
 A command that times out is killed with its process group. If it survives SIGKILL, the agent
 replies with the command's kernel stack, so no command can block the agent forever.
 """
@@ -25,6 +25,7 @@ from typing import IO
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
+from mdcluster.host.linux_calls import pidfd_open
 from tests.vm.standalone.frames import (
     CHUNK_MAX_BYTES,
     Message,
@@ -277,7 +278,7 @@ def _wait_or_kill(process: subprocess.Popen[bytes], timeout_s: float) -> tuple[i
     """Return (exit code, ""), or kill on timeout and return (None, the kernel stack if stuck)."""
     try:
         # `Popen.wait` polls, which would take a few percent of an emulated CPU.
-        with open(os.pidfd_open(process.pid), "rb", buffering=0) as exited:
+        with open(pidfd_open(process.pid), "rb", buffering=0) as exited:
             select.select([exited], [], [], timeout_s)
         return process.wait(0), ""
     except subprocess.TimeoutExpired:

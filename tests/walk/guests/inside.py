@@ -1,4 +1,4 @@
-"""The functions that the walks call in a guest's agent. They use only the standard library."""
+"""The functions that the walks call in a guest's agent. They use no third-party library."""
 
 import base64
 import ctypes
@@ -13,6 +13,8 @@ import time
 import zlib
 from contextlib import ExitStack, suppress
 from pathlib import Path
+
+from mdcluster.host import linux_calls
 
 BLKROGET, BLKPG, BLKDISCARD, BLKZEROOUT = 0x125E, 0x1269, 0x1277, 0x127F
 _ADD_PARTITION, _DELETE_PARTITION = 1, 2
@@ -192,7 +194,7 @@ def _write(fd, mode, offset, data):
 
 
 def _scratch():
-    return open(os.memfd_create("scratch"), "r+b", buffering=0)
+    return open(linux_calls.memfd_create("scratch"), "r+b", buffering=0)
 
 
 def _require(done, size):

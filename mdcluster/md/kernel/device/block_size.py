@@ -9,13 +9,13 @@ import errno
 import fcntl
 import os
 import struct
-import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Final
 
+from mdcluster.host import linux_calls
 from mdcluster.host.blockdev import read_attribute, sysfs_dir
 from mdcluster.md.kernel.device.array_device import OLDEST_KERNEL_SERIES, kernel_version
 from mdcluster.md.kernel.linux.sysfs import ArrayDir, MemberDir, SysfsError
@@ -107,15 +107,9 @@ def _temporary_spare(array: ArrayDir, block_bytes: int) -> Iterator[MemberDir]:
         yield member
 
 
-def _memory_file() -> BinaryIO:
-    if hasattr(os, "memfd_create"):  # conda-forge's Python lacks `memfd_create`.
-        return open(os.memfd_create("mdcluster-placeholder"), "wb")
-    return tempfile.TemporaryFile(dir="/dev/shm")
-
-
 def _open_loop(block_bytes: int) -> tuple[str, int]:
     """Create a loop device, and return its name and descriptor."""
-    with _memory_file() as backing:
+    with open(linux_calls.memfd_create("mdcluster-placeholder"), "wb") as backing:
         backing.truncate(_LOOP_SIZE_BYTES)
         config = _LOOP_CONFIG.pack(backing.fileno(), block_bytes, _LO_FLAGS_AUTOCLEAR)
         for _ in range(_LOOP_SETUP_ATTEMPTS):

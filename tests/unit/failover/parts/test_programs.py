@@ -82,7 +82,7 @@ async def test_an_error_after_the_program_has_begun_needs_a_stop(rig, tmp_path, 
 
     script(tmp_path / "start", "#!/bin/sh\n")
     with monkeypatch.context() as patch:
-        patch.setattr(commands.os, "pidfd_open", refuse)
+        patch.setattr(commands.linux_calls, "pidfd_open", refuse)
         await start(rig)
     assert await needs_stop(rig, tmp_path)
 

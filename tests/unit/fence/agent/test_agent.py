@@ -22,6 +22,7 @@ from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.passive import WatchdogFence
 from mdcluster.fence.provider import RESTART_GRACE_MS, Confirmed, NotConfirmed
+from mdcluster.host import linux_calls
 from tests.support.fence_builders import build_agent_fence
 from tests.support.fence_requests import Clock, fence_request, wait_reason
 from tests.unit.limits import LIMIT_MS, LIMIT_S, skip_time
@@ -330,7 +331,7 @@ async def test_where_the_agent_fails_the_watchdog_follows(script: Script) -> Non
 def _assert_gone(pid: int) -> None:
     """Assert that the process has ended, or ends soon."""
     try:
-        fd = os.pidfd_open(pid)
+        fd = linux_calls.pidfd_open(pid)
     except ProcessLookupError:
         return
     assert select.select([fd], [], [], LIMIT_S)[0]

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from mdcluster.host import linux_calls
 from mdcluster.tools import mdcadm
 from mdcluster.tools.monitor import delivery
 from mdcluster.tools.monitor.alerts import Alert
@@ -148,7 +149,7 @@ def test_daemonise_runs_until_sigterm(daemon: FakeDaemon, path: Path) -> None:
     command = [sys.executable, "-m", "mdcluster.tools.mdcadm", *words, f"--socket={path}"]
     assert subprocess.run(command, check=False, timeout=LIMIT_S).returncode == 0
     pid = int(pid_file.read_text())
-    pidfd = os.pidfd_open(pid)
+    pidfd = linux_calls.pidfd_open(pid)
     assert log.read_text() == "DegradedArray /dev/md/data\n"
     os.kill(pid, signal.SIGTERM)
     ready, _, _ = select.select([pidfd], [], [], LIMIT_S)
