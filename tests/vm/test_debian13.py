@@ -1,4 +1,4 @@
-"""The package on Debian 13's own systemd, mdadm and Python, on two sites with two CPUs a host."""
+"""The package on Debian 13's own systemd and mdadm, on two sites with two CPUs a host."""
 
 import pytest
 

@@ -45,18 +45,20 @@ def boot_env(
     disk_names: Mapping[str, str],
     userland: str,
     root: Path | None = None,
-    python: Path = Path(sys.executable),
 ) -> str:
     """Return quoted shell assignments. `userland` is "bare", "udev", "systemd" or "installed"."""
     hosts = ["127.0.0.1 localhost"]
     hosts += [f"{address_of(one)} node{one}" for one in range(1, nodes + 1)]
     caches = [cache_dir()] if root else []  # `add_packages` keeps its archives there.
-    needed = (CHECKOUT, python.parent, python.resolve().parent, folder, *caches)
+    python, prefix = Path(sys.executable), Path(sys.base_prefix)
+    needed = (CHECKOUT, python.parent, prefix.resolve(), folder, *caches)
+    aliases = (prefix, Path(sys._base_executable))
     values = {
         "lab_name": f"node{number}",
         "lab_address": address_of(number),
         "lab_hosts": "\n".join(hosts),
         "lab_paths": " ".join(str(path) for path in needed),
+        "lab_links": " ".join(f"{path}:{path.resolve()}" for path in aliases),
         "lab_modules": str(kernel.modules),
         "lab_disks": " ".join(f"{disk}:{name}" for disk, name in disk_names.items()),
         "lab_root": str(root or ""),

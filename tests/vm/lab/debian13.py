@@ -2,16 +2,12 @@
 
 import hashlib
 import os
-import shutil
 import subprocess
-import sys
-import sysconfig
 import tempfile
 from pathlib import Path
 
-from tests.vm.lab.boot import CHECKOUT, PACKAGES
 from tests.vm.lab.errors import LabError
-from tests.vm.lab.kernels import cache_dir, locked_cache, run_tool
+from tests.vm.lab.kernels import cache_dir
 
 # apt installs the packages, since debootstrap resolves no virtual ones. No service may start here.
 BUILD = r"""
@@ -26,8 +22,7 @@ echo 'create_main_cluster = false' >"$_"
 chroot "$0" apt-get install -y --no-install-recommends -o Dpkg::Options::=--force-unsafe-io \
     systemd-sysv dbus udev kmod procps iproute2 e2fsprogs openssh-server mdadm dmsetup \
     open-iscsi sg3-utils postgresql netbase fdisk xfsprogs systemd-cryptsetup \
-    python-is-python3 python3-pexpect \
-    python3-{blinker,msgpack,prometheus-client,rich,tenacity,tomlkit,zmq}
+    python-is-python3 python3-pexpect
 """
 
 
@@ -47,32 +42,3 @@ def obtain_root() -> Path:
             subprocess.run(["unshare", "--mount", "bash", "-ec", BUILD, building], check=True)
             building.rename(root)
     return root
-
-
-def install_checkout(root: Path) -> Path:
-    """Give Debian 13's Python an environment with the checkout, and return its interpreter.
-
-    The environment copies the editable installation from ours. Its libraries are Debian's.
-    """
-    venv, python = Path(sys.prefix, "debian13"), (root / "usr/bin/python3").resolve()
-    programs, libraries = venv / "bin", venv / "lib" / python.name / "site-packages"
-    with locked_cache():
-        if not (venv / "pyvenv.cfg").exists():
-            shutil.rmtree(venv, ignore_errors=True)
-            programs.mkdir(parents=True)
-            libraries.mkdir(parents=True)
-            for name in ("python", "python3"):
-                (programs / name).symlink_to("/usr/bin/python3")
-            for script in Path(sysconfig.get_path("scripts")).glob("mdc*"):
-                body = script.read_text().partition("\n")[2]
-                (programs / script.name).write_text(f"#!{programs}/python\n{body}")
-                (programs / script.name).chmod(0o755)
-            for path in Path(sysconfig.get_path("purelib")).glob("*mdcluster*"):
-                (libraries / path.name).symlink_to(path)
-            settings = "home = /usr/bin\ninclude-system-site-packages = true\n"
-            (venv / "pyvenv.cfg").write_text(settings)
-    # Each release of Python has its own byte code. This one runs here with its own C library.
-    shared = root / "usr/lib/x86_64-linux-gnu"
-    loader = str(shared / "ld-linux-x86-64.so.2"), "--library-path", str(shared)
-    run_tool(*loader, str(python), "-I", "-m", "compileall", "-q", *PACKAGES, cwd=CHECKOUT)
-    return programs / "python"

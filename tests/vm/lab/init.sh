@@ -67,6 +67,11 @@ for path in $lab_paths; do
         mount -o bind "/host$path" "/new$path"
     fi
 done
+# Another system's root also lacks the links through which the virtual environment finds Python.
+for pair in $lab_links; do
+    chroot /new /run/lab/bin/sh -c '[ -e "$0" ] || { mkdir -p "${0%/*}"; ln -s "$1" "$0"; }' \
+        "${pair%:*}" "${pair#*:}"
+done
 mkdir -p "/new/lib/modules/$(uname -r)"
 mount -o bind "/host$lab_modules" "/new/lib/modules/$(uname -r)"
 

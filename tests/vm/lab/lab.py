@@ -2,7 +2,6 @@
 
 import atexit
 import copy
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -11,7 +10,7 @@ from typing import Self
 
 from tests.vm.lab.accelerator import accelerator, uses_uml
 from tests.vm.lab.boot import address_of, boot_env, compile_checkout, mac_of
-from tests.vm.lab.debian13 import install_checkout, is_chosen, obtain_root
+from tests.vm.lab.debian13 import is_chosen, obtain_root
 from tests.vm.lab.disks import Disk, can_bypass_cache, make_image, make_persist_image
 from tests.vm.lab.errors import LabError
 from tests.vm.lab.faulty import FaultyDisk
@@ -37,8 +36,7 @@ class Lab:
     `udev` runs systemd's udevd with Debian's rules. `systemd` runs systemd as PID 1, which starts
     udevd itself. `installed` also runs systemd, and keeps the root file system across reboots, so
     that enabled services start at boot. `debian13` takes that system's programs, not the host's,
-    and leaves it to the test to install mdcluster. `MDCLUSTER_VM_DEBIAN=13` gives every other lab
-    those programs too, with the checkout installed.
+    except for Python. `MDCLUSTER_VM_DEBIAN=13` does so for every lab.
     """
 
     def __init__(
@@ -61,11 +59,7 @@ class Lab:
         self.kernels = [(obtain_uml if uses_uml() else obtain)(x) for x in kernel.split("+")]
         self.accelerator = accelerator(self.kernels[0])
         self._root = obtain_root() if debian13 or is_chosen() else None
-        if self._root is None:
-            compile_checkout()
-            self._python = Path(sys.executable)
-        else:
-            self._python = Path("/usr/bin/python3") if debian13 else install_checkout(self._root)
+        compile_checkout()
         self._disks = {disk.name: disk for disk in disks}
         self._attach = dict(attach or {})
         self._machine_options = (memory_mib, cpus, append)
@@ -123,7 +117,7 @@ class Lab:
         make_persist_image(folder / PERSIST)
         names = self._disk_names_of(name)
         kernel = self.kernels[(number - 1) % len(self.kernels)]
-        system = self._userland, self._root, self._python
+        system = self._userland, self._root
         settings = boot_env(number, nodes, kernel, folder, names, *system)
         (folder / "boot.env").write_text(settings)
         memory_mib, cpus, append = self._machine_options
