@@ -458,6 +458,7 @@ class ServicesObserved:
     readiness: failover.Readiness
     statuses: tuple[failover.ServiceStatus, ...]
     unfit: tuple[failover.Unfitness, ...] = ()
+    memory_mib: int = 0  # for the guests of all failovers together; 0 if it is unknown
 
 
 Event = (

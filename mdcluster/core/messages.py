@@ -368,6 +368,7 @@ class ServiceReport:
     statuses: tuple[failover.ServiceStatus, ...]
     unfit: tuple[failover.Unfitness, ...] = added((), since=8, optional=True)
     failing: tuple[ArrayId, ...] = added((), since=9, optional=True)  # their start would fail
+    memory_mib: int = added(0, since=10, optional=True)  # as in `ServicesObserved`
 
 
 @dataclass(frozen=True, slots=True)

@@ -119,6 +119,7 @@ class StartArray:
     # After waiting `degraded_wait_ms` for missing members, start the array degraded.
     run_after_wait: bool = added(False, since=5, optional=True)
     sync_only: bool = added(False, since=5)  # the writer starts the array only to sync it
+    spread: bool = added(False, since=10)  # like `migrate`, for any number of a failover's holders
 
 
 @dataclass(frozen=True, slots=True)
@@ -618,6 +619,26 @@ class MoveFailover:
     group: ArrayId  # any of its arrays
     node: str
     cold: bool = added(False, since=9)  # shut the guests down instead of migrating them
+    owner_only: bool = added(False, since=10)  # make the node the owner, and move no guest
+
+
+@dataclass(frozen=True, slots=True)
+class MoveGuests:
+    """Move some guests of a failover to a node, which becomes their home."""
+
+    SINCE: ClassVar[int] = 10
+    group: ArrayId  # any of its arrays
+    guests: tuple[str, ...]
+    node: str
+    cold: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Evacuate:
+    """Migrate the guests off a node once, as far as they can. Unlike a drain, it ends."""
+
+    SINCE: ClassVar[int] = 10
+    node: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -666,7 +687,15 @@ class ClearFailures:
     node: str
 
 
-FailoverChange = SetFailover | SetFailoverMode | MoveFailover | SetDrained | AdvanceFailover
+FailoverChange = (
+    SetFailover
+    | SetFailoverMode
+    | MoveFailover
+    | MoveGuests
+    | Evacuate
+    | SetDrained
+    | AdvanceFailover
+)
 ArrayChange = (
     CreateArray
     | AdoptArray

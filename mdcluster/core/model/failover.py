@@ -10,6 +10,7 @@ from typing import ClassVar, Final
 
 from mdcluster.core.model.features import added
 from mdcluster.core.model.ids import ArrayId, Incarnation, Text
+from mdcluster.core.model.places import GuestFacts, GuestPlace, Move, Share
 
 FAILOVERS_MAX: Final = 32
 FAILOVER_ARRAYS_MAX: Final = 8
@@ -203,8 +204,16 @@ class GuestNote:
     detail: str = added("", since=10)
 
 
+@dataclass(frozen=True, slots=True)
+class Holding:
+    """A node besides the owner that has a failover's arrays for its guests, or is getting them."""
+
+    ownership: Ownership  # Its `join_epochs` are empty until the node has all arrays.
+    cause: Cause = Cause.COMMAND  # why it stops
+
+
 class Phase(StrEnum):
-    """The steps of a live migration. `core/rules/failover/migration.py` explains them."""
+    """The steps of a live migration of guests without places. `core/rules/failover/migration.py` explains them."""
 
     PREPARING = "preparing"  # The owner stops starting guests, and the peer then gets the arrays.
     OPENING = "opening"  # The peer opens its layers.
@@ -258,6 +267,10 @@ class Failover:
     pool: tuple[str, ...] | None = added(None, since=10)
     # Until there is a `pool`, only this node can start the guests, since only its libvirt has them.
     importer: str = added("", since=10)
+    places: tuple[GuestPlace, ...] | None = added(None, since=10)  # for each guest of `pool`
+    holdings: tuple[Holding, ...] = added((), since=10)
+    move: Move | None = added(None, since=10)
+    next_owner: str = added("", since=10)  # the node that is to become the owner, without guests
 
     @property
     def failure_count(self) -> int:
@@ -291,13 +304,14 @@ class Action(StrEnum):
 class Duty(StrEnum):
     """What a node on which a failover's arrays are active may do with the failover's guests.
 
-    Only `ALONE` lets the node start a guest. The other duties belong to a live migration.
+    `ALONE` lets the node start any guest. With another duty, it starts only those of its `Share`.
     """
 
     ALONE = "alone"
     SHARE = "share"  # It keeps the guests that it has.
     SEND = "send"
     RECEIVE = "receive"
+    YIELD = "yield"  # like `SHARE`, but it also gives up all volumes that only an owner may have
 
 
 @dataclass(frozen=True, slots=True)
@@ -320,7 +334,8 @@ class Order:
     definitions: str = ""  # as in `Failover`
     turn: int = 0  # A higher one asks the agent to change its duty.
     duty: Duty = Duty.ALONE
-    peer: str = ""  # the node to which the owner is to send its guests
+    peer: str = ""  # the node to which this one is to send guests
+    share: Share | None = None  # Without it, a duty concerns all guests.
 
 
 class ServiceState(StrEnum):
@@ -371,6 +386,7 @@ class ServiceStatus:
     turn: int = added(0, since=9, optional=True)
     duty_error: Text = added("", since=9, optional=True)  # why it cannot send or receive
     pool: tuple[str, ...] | None = added(None, since=10, optional=True)  # None if not known yet
+    facts: tuple[GuestFacts, ...] | None = added(None, since=10, optional=True)  # as in `pool`
 
 
 @dataclass(frozen=True, slots=True)

@@ -61,6 +61,8 @@ _CHANGE_LABELS: Final = {
     "SetFailover": "set up a failover",
     "SetFailoverMode": "resume, suspend, stop or remove a failover",
     "MoveFailover": "move a failover",
+    "MoveGuests": "move guests",
+    "Evacuate": "move the guests off a node",
     "SetDrained": "drain a node, or end that",
     "AdvanceFailover": "record the progress of a failover",
     "RecordFence": "record the result of a fencing method",

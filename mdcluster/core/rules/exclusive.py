@@ -41,7 +41,7 @@ def start_refusal(
         hint = Hint("run ", mdcadm("--activate", state.name), " on the node that is to use it")
         return Refusal(Code.CONFLICT, f"{state.name} is exclusive", hint)
     owners = [incarnation.node for incarnation in state.running if incarnation.node != change.node]
-    if len(owners) < (OWNERS_MAX if change.migrate else 1):
+    if change.spread or len(owners) < (OWNERS_MAX if change.migrate else 1):
         return None
     names = " and ".join(sorted(map(name_of, owners)))
     hint = run_first("--deactivate", state.name, node=name_of(owners[-1]))

@@ -121,6 +121,8 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     changes.SetFailover: Policy.COMMIT_EVEN_IF_NOOP,
     changes.SetFailoverMode: Policy.COMMIT_EVEN_IF_NOOP,
     changes.MoveFailover: Policy.COMMIT_EVEN_IF_NOOP,
+    changes.MoveGuests: Policy.COMMIT_EVEN_IF_NOOP,
+    changes.Evacuate: Policy.COMMIT_EVEN_IF_NOOP,
     changes.SetDrained: Policy.COMMIT_EVEN_IF_NOOP,
     changes.AdvanceFailover: Policy.SAFE_TO_REPEAT,
     changes.RecordFence: Policy.SAFE_TO_REPEAT,
