@@ -213,7 +213,7 @@ class Holding:
 
 
 class Phase(StrEnum):
-    """The steps of a live migration of guests without places. `core/rules/failover/migration.py` explains them."""
+    """The steps of a migration of guests without places (`rules/failover/migration.py`)."""
 
     PREPARING = "preparing"  # The owner stops starting guests, and the peer then gets the arrays.
     OPENING = "opening"  # The peer opens its layers.
