@@ -20,6 +20,7 @@ from mdcluster.core.model.failover import (
     Layer,
     ServiceState,
 )
+from mdcluster.core.model.places import Share
 from mdcluster.failover.model import layout
 from mdcluster.failover.model.restarts import is_within
 from mdcluster.host.files import Sync, replace_file
@@ -145,15 +146,44 @@ class HostSetup(NamedTuple):
 
 
 class Assignment(NamedTuple):
-    """This host's role in a live migration, as the core has ordered it.
+    """This host's part of a failover's guests, and its role in a move, as the core has ordered it.
 
-    `duty` says whether the host may start, keep, send or receive the guests, and `peer` is the node
-    to which it sends them. A higher `turn` replaces the earlier role.
+    `duty` says whether the host keeps, sends or receives guests, and `peer` is the node to which it
+    sends them. A higher `turn` replaces the earlier assignment.
+
+    Without a `share`, all guests are placed here if the duty is `ALONE`, and else all are moving.
     """
 
     turn: int = 0
     duty: Duty = Duty.ALONE
     peer: str = ""
+    share: Share | None = None
+
+    @property
+    def is_owner(self) -> bool:
+        return self.share.is_owner if self.share else self.duty is Duty.ALONE
+
+    @property
+    def may_change(self) -> bool:
+        """Whether this host may change the volume groups, and add guests to the pool."""
+        return self.share.may_change if self.share else self.duty is Duty.ALONE
+
+    @property
+    def is_cold(self) -> bool:
+        return self.share is not None and self.share.is_cold
+
+    def is_moving(self, uuid: str) -> bool:
+        return uuid in self.share.moving if self.share else self.duty is not Duty.ALONE
+
+    def is_foreign(self, uuid: str) -> bool:
+        return not (self.is_placed(uuid) or self.is_moving(uuid))
+
+    def is_placed(self, uuid: str) -> bool:
+        """Whether this host, and no other, may start the guest."""
+        if (share := self.share) is None:
+            return self.is_owner
+        is_unlisted = uuid not in share.moving and uuid not in share.foreign
+        return uuid in share.placed or (share.is_owner and is_unlisted)
 
 
 class Job(NamedTuple):

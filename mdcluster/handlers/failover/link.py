@@ -168,7 +168,8 @@ class AgentLink:
         elif order.revision > job.revision:
             job = job._replace(spec=spec, revision=order.revision)
         if order.turn > job.assignment.turn:
-            job = job._replace(assignment=Assignment(order.turn, order.duty, order.peer))
+            assignment = Assignment(order.turn, order.duty, order.peer, order.share)
+            job = job._replace(assignment=assignment)
         self._jobs[order.group] = job.escalated(order.action)
         self._pools.on_order(order)
         self._arrivals.on_order(order)
