@@ -3,6 +3,7 @@
 Modes, states and causes are plain strings, so that a client can show those of a later release.
 """
 
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from mdcluster.control.remembered import FailedStartInfo
@@ -30,6 +31,7 @@ _GUEST_TROUBLES: Final = {
     "unresumed": "was not resumed after its migration",
     "restarting": "has crashed and awaits its restart",
     "ended": "has stopped",
+    "waiting": "waits for a host",
 }
 
 
@@ -38,6 +40,13 @@ class GuestInfo(NamedTuple):
     state: str  # `docs/json/cluster.json` lists the states
     crashes: int = 0  # the recent ones, after each of which it is restarted
     detail: str = ""  # the cause of its state, or else of its latest crash
+    node: str = ""  # the one node that may run it; '' if it has none, or if that is not known
+    home: str = ""  # the node that an administrator has chosen for it
+    target: str = ""  # the node to which it moves, or is to move
+    is_moving: bool = False
+    is_leaving: bool = False  # It is to move to any other node.
+    is_anchored: bool = False  # It can only run on the owner.
+    memory_mib: int = 0
 
 
 class VolumeInfo(NamedTuple):
@@ -111,6 +120,33 @@ class FailoverInfo(NamedTuple):
     migration: str = ""
     peer: str = ""
     libvirt: bool = False
+    holders: tuple[str, ...] = ()  # the nodes that have the arrays, the owner first
+    stopping_holders: tuple[str, ...] = ()
+    source: str = ""  # During a `migration`, guests move from this node to `peer`.
+    moves_cold: bool = False
+    next_owner: str = ""
+    together: str = ""  # why all guests must stay on the owner
+
+
+def is_spread(info: FailoverInfo) -> bool:
+    """Return whether some guest is, or was last, on another node than the owner."""
+    return any(x.node not in ("", info.owner) or x.state == "waiting" for x in info.guests)
+
+
+def hosts_of(info: FailoverInfo) -> tuple[str, ...]:
+    """Return the owner, and each other node on which a guest has its place."""
+    used = {info.owner, *(one.node for one in info.guests)}
+    is_split = info.migration == "split"
+    return tuple(one for one in info.holders if one in used or is_split)
+
+
+def listed(names: Sequence[str]) -> str:
+    return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
+
+
+def guests_named(names: Sequence[str], limit: int = 4) -> str:
+    """Name a few guests, as in "db and web", or count many, as in "12 guests"."""
+    return listed(names) if len(names) <= limit else f"{len(names)} guests"
 
 
 def failure_count(info: FailoverInfo) -> int:
@@ -128,7 +164,14 @@ def is_outage(info: FailoverInfo) -> bool:
         return True
     if info.mode == "suspended" and not info.owner:
         return info.cause not in ("command", "configured")
-    return info.state != "running" and info.cause in FAULT_TEXTS
+    return not is_running(info) and info.cause in FAULT_TEXTS
+
+
+def is_running(info: FailoverInfo) -> bool:
+    """Return whether the services run on the owner, or some guests run on another holder."""
+    return info.state == "running" or any(
+        one.state == "running" and one.node not in ("", info.owner) for one in info.guests
+    )
 
 
 def troubled_guests(info: FailoverInfo) -> list[GuestInfo]:
@@ -136,8 +179,13 @@ def troubled_guests(info: FailoverInfo) -> list[GuestInfo]:
 
     The list is empty unless the failover is starting or running.
     """
-    is_served = info.state in ("starting", "running")
+    is_served = info.state == "starting" or is_running(info)
     return [one for one in info.guests if is_served and one.state in _GUEST_TROUBLES]
+
+
+def is_held(guest: GuestInfo, info: FailoverInfo) -> bool:
+    """Return whether a migration keeps the guest from being started or restarted."""
+    return bool(info.migration) and (guest.is_moving or not guest.node) and guest.state != "waiting"
 
 
 def guest_text(guest: GuestInfo, info: FailoverInfo) -> str:
@@ -151,8 +199,8 @@ def crash_text(guest: GuestInfo, info: FailoverInfo) -> str:
 
 
 def _guest_event(guest: GuestInfo, event: str, info: FailoverInfo) -> str:
-    hosts = f"{info.owner} or {info.peer}" if info.peer else info.owner
-    text = f"the guest {guest.name} {event} on {hosts}"
+    where = "" if guest.state == "waiting" else f" on {guest.node or ' or '.join(info.holders)}"
+    text = f"the guest {guest.name} {event}{where}"
     return f"{text}: {guest.detail}" if guest.detail else text
 
 
@@ -162,20 +210,59 @@ def unwatched_text(info: FailoverInfo) -> str | None:
     if not (found and info.state in ("starting", "running")):
         return None
     cause = next((one.detail for one in found if one.detail), "libvirt does not answer")
-    return f"its guests run, but are not watched, so one that crashes is not restarted: {cause}"
+    where = f" on {listed(unwatched_hosts(info))}" if is_spread(info) else ""
+    return (
+        f"its guests{where} run, but are not watched, so one that crashes is not restarted: {cause}"
+    )
 
 
-def guests_text(info: FailoverInfo) -> str:
-    """List the guests, as in "web, db (off)".
+def unwatched_hosts(info: FailoverInfo) -> tuple[str, ...]:
+    """Return the nodes on which libvirt may not be answering."""
+    nodes = {one.node for one in info.guests if one.state in ("unwatched", "ended")}
+    return tuple(one for one in info.holders if one in nodes or "" in nodes)
+
+
+def guest_lines(info: FailoverInfo) -> list[str]:
+    """List the guests in one line, as in "web, db (off)", or in a line for each node if they are
+    spread, as in "on beta: web, db (off)".
 
     "off" means that the guest itself was shut down on purpose, and stays off while its failover
     runs.
     """
-    remarks = ((one.name, _guest_remark(one)) for one in info.guests)
+    if not is_spread(info):
+        return [_guests_text(info.guests)] if info.guests else []
+    nodes = dict.fromkeys((*info.holders, *(one.node for one in info.guests)))
+    texts = {x: _guests_text(one for one in info.guests if one.node == x) for x in nodes}
+    return [f"on {node or 'no node'}: {text}" for node, text in texts.items() if text]
+
+
+def restriction_text(info: FailoverInfo) -> str | None:
+    """Say which guests cannot move on their own, and why."""
+    if info.together and info.guests:
+        return f"all guests stay on the owner, and move only together and cold: {info.together}"
+    if not (names := [one.name for one in info.guests if one.is_anchored]):
+        return None
+    verbs = "stay on the owner, and move" if names[1:] else "stays on the owner, and moves"
+    why = "only one host can have a snapshot, a thin pool or a start_program active"
+    return f"{listed(names)} {verbs} only cold and with the owner's role: {why}"
+
+
+def _guests_text(guests: Iterable[GuestInfo]) -> str:
+    remarks = ((x.name, "; ".join(filter(None, (*_place_remarks(x), _remark(x))))) for x in guests)
     return ", ".join(f"{name} ({remark})" if remark else name for name, remark in remarks)
 
 
-def _guest_remark(guest: GuestInfo) -> str:
+def _place_remarks(guest: GuestInfo) -> tuple[str, ...]:
+    if guest.is_moving:
+        move = f"moving to {guest.target}"
+    elif guest.target or guest.is_leaving:
+        move = f"to move to {guest.target or 'another node'}"
+    else:
+        move = f"home: {guest.home}" if guest.home not in ("", guest.node) else ""
+    return "anchored" if guest.is_anchored else "", move
+
+
+def _remark(guest: GuestInfo) -> str:
     if guest.state not in ("running", "starting", "stopping", "stopped"):
         remark = _GUEST_TROUBLES.get(guest.state, guest.state)
     elif guest.crashes:
@@ -189,9 +276,16 @@ def _guest_remark(guest: GuestInfo) -> str:
 def state_text(info: FailoverInfo) -> str:
     """Say where the failover is, as in "running on beta, suspended"."""
     text = "waiting for a node" if info.state == "waiting" else info.state
-    text += f" on {info.owner}" if info.owner else ""
+    hosts = hosts_of(info)
+    if info.state != "running" and is_running(info):
+        text = f"running on {listed(hosts[1:])}, {text} on {info.owner}"
+    elif hosts:
+        text += f" on {listed(hosts)}"
+        text += f", owned by {info.owner}" if hosts[1:] and is_spread(info) else ""
     if info.migration:
         text += _migration_text(info)
+    elif info.next_owner:
+        text += f", to be owned by {info.next_owner}"
     elif info.target not in ("", info.owner):
         text += f", to move to {info.target}"
     text += f", {info.step}" if info.step else ""
@@ -202,10 +296,16 @@ def state_text(info: FailoverInfo) -> str:
 
 def _migration_text(info: FailoverInfo) -> str:
     if info.migration == "split":
-        return f" and {info.peer}"
+        return ""
     if info.migration == "ending":
         return f", releasing {info.peer}"
-    return "" if info.step else f", migrating to {info.peer}"
+    if info.step:
+        return ""
+    moving = [one.name for one in info.guests if one.is_moving]
+    if not moving and info.next_owner:
+        return f", to be owned by {info.next_owner}"
+    names = f" {guests_named(moving)}" if 0 < len(moving) < len(info.guests) else ""
+    return f", {'moving' if info.moves_cold else 'migrating'}{names} to {info.peer}"
 
 
 def summary(info: FailoverInfo) -> str:

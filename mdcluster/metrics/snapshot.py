@@ -6,7 +6,7 @@ from itertools import chain
 from prometheus_client import Metric
 
 from mdcluster.control.arrays import ArrayDetail, Health, MemberStateName
-from mdcluster.control.failover import failure_count, is_outage, troubled_guests
+from mdcluster.control.failover import failure_count, is_outage, is_running, troubled_guests
 from mdcluster.control.forecast import ForecastState
 from mdcluster.control.member_io import MemberCounters
 from mdcluster.control.status import ClusterStatus, NodeRole
@@ -36,7 +36,11 @@ HELP = {
     "failover_info": "The mode, state and owner of the failover, and the cause of its last move.",
     "failover_down": "Whether the services of the failover should run, and do not.",
     "failover_failures": "Recent failures that count towards giving up.",
-    "guest_info": "The state of a failover's guest, and the failover's owner.",
+    "failover_holder": "1 for each node that has the failover's arrays.",
+    "guest_info": "The state, host and home of a failover's guest, and the failover's owner.",
+    "guest_moving": "Whether the guest is moving to another host.",
+    "guest_anchored": "Whether the guest can only run on the failover's owner.",
+    "guest_memory_bytes": "The memory that a host must have left for the guest.",
     "guest_down": "Whether the guest should execute, and does not.",
     "guest_crashes": "Recent crashes after which the guest was restarted.",
     "array_health": "0 healthy, 1 degraded, 2 blocked, as in mdcadm --detail.",
@@ -139,13 +143,19 @@ def _failover_samples(status: ClusterStatus) -> Samples:
         yield (
             "failover_down",
             name,
-            is_outage(info) or (info.mode == "automatic" and info.state != "running"),
+            is_outage(info) or (info.mode == "automatic" and not is_running(info)),
         )
         yield "failover_failures", name, failure_count(info)
+        for holder in info.holders:
+            yield "failover_holder", name | {"holder": holder}, 1
         troubled = troubled_guests(info)
         for guest in info.guests:
             labels = name | {"guest": guest.name}
-            yield "guest_info", labels | {"state": guest.state, "owner": info.owner}, 1
+            place = {"owner": info.owner, "host": guest.node, "home": guest.home}
+            yield "guest_info", labels | {"state": guest.state} | place, 1
+            yield "guest_moving", labels, guest.is_moving
+            yield "guest_anchored", labels, guest.is_anchored
+            yield "guest_memory_bytes", labels, guest.memory_mib << 20
             yield "guest_down", labels, guest in troubled
             yield "guest_crashes", labels, guest.crashes
 

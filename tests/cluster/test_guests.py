@@ -239,7 +239,7 @@ def test_the_survivors_memory_must_hold_the_guests_of_other_failovers_too(cluste
 
 def test_a_metric_has_each_guests_state_and_owner(cluster):
     def until_samples(owner, **states):
-        common = {"node": "c", "array": "r", "owner": owner}
+        common = {"node": "c", "array": "r", "owner": owner, "host": owner, "home": ""}
         wanted = [(common | {"guest": x, "state": state}, 1) for x, state in states.items()]
 
         def samples():

@@ -29,7 +29,13 @@ from mdcluster.control.arrays import (
     eta_of_all_syncs_s,
 )
 from mdcluster.control.event_kinds import format_fields
-from mdcluster.control.failover import guests_text, summary, troubled_guests, unwatched_text
+from mdcluster.control.failover import (
+    guest_lines,
+    is_spread,
+    summary,
+    troubled_guests,
+    unwatched_text,
+)
 from mdcluster.control.forecast import ForecastState
 from mdcluster.control.forecast import summary as forecast_summary
 from mdcluster.control.protocol import EventLine
@@ -344,7 +350,8 @@ def _failover_lines(array: MdstatArray, status: ClusterStatus | None) -> Iterato
                 has_crashes = any(one.crashes for one in info.guests)
                 is_notable = troubled_guests(info) or unwatched_text(info) or has_crashes
                 colour = "yellow" if is_notable else ""
-                yield Text(f"    guests: {one_line(guests_text(info))}", colour)
+                label = "guests" if is_spread(info) else "guests:"
+                yield from (Text(f"    {label} {one_line(x)}", colour) for x in guest_lines(info))
 
 
 def _array_lines(array: MdstatArray, state: WatchState) -> Iterator[Text]:

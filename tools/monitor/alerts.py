@@ -159,7 +159,8 @@ class AlertDetector:
     ) -> Iterator[Alert]:
         names = {array.name for array in arrays}
         watched = (info for info in status.failovers if any(x.array in names for x in info.volumes))
-        for event, name, text in self._failovers.on_poll(watched, now_ms, first=first):
+        lost = {node.name for node in status.nodes if node.state in ("silent", "fenced")}
+        for event, name, text in self._failovers.on_poll(watched, now_ms, lost, first=first):
             yield Alert(event, array_path(name), extra=text)
 
     def on_poll_failed(self, why: str, now_ms: int) -> list[Alert]:

@@ -4,7 +4,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from mdcluster.control import forecast
-from mdcluster.control.failover import guests_text, summary
+from mdcluster.control.failover import (
+    FailoverInfo,
+    guest_lines,
+    is_spread,
+    restriction_text,
+    summary,
+)
 from mdcluster.control.remembered import fence_text, start_text
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.core.model.cures import steps_to_raise_level
@@ -32,7 +38,7 @@ def cluster_text(status: ClusterStatus, output: Output) -> str:
     lines += ["", *_node_table(status, output)]
     notes = {
         "Failovers": [f"{info.name}: {summary(info)}" for info in status.failovers],
-        "Guests": [f"{info.name}: {guests_text(info)}" for info in status.failovers if info.guests],
+        "Guests": [line for info in status.failovers for line in _guest_lines(info)],
         "Failed starts": [
             f"{info.name} {start_text(one)}"
             for info in status.failovers
@@ -52,6 +58,13 @@ def cluster_text(status: ClusterStatus, output: Output) -> str:
         lines += ["", title]
         lines += [f"  {line}" for one in causes for line in cause_lines(one, max(width - 2, 0))]
     return "\n".join(lines) + "\n"
+
+
+def _guest_lines(info: FailoverInfo) -> Iterator[str]:
+    gap = " " if is_spread(info) else ": "
+    yield from (f"{info.name}{gap}{line}" for line in guest_lines(info))
+    if restriction := restriction_text(info):
+        yield f"{info.name}: {restriction}"
 
 
 def shown_nodes(status: ClusterStatus) -> list[NodeInfo]:

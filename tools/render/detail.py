@@ -19,7 +19,7 @@ from mdcluster.control.arrays import (
     SyncKindName,
     SyncState,
 )
-from mdcluster.control.failover import guests_text, settings_of, summary
+from mdcluster.control.failover import guest_lines, restriction_text, settings_of, summary
 from mdcluster.control.remembered import start_text
 from mdcluster.formatting import format_local, human_size, plural, printable, shell_value
 from mdcluster.tools.layout import message_lines, wrap
@@ -182,10 +182,14 @@ def _layout_rows(array: ArrayDetail) -> Iterator[str]:
 
 def _failover_rows(array: ArrayDetail) -> Iterator[str]:
     if info := array.failover:
-        rows = {"Failover": summary(info), **settings_of(info), "Guests": guests_text(info)}
+        rows = {"Failover": summary(info), **settings_of(info)}
         if array.nbd_uri and any(volume.mount_point for volume in info.volumes):
             rows["Mounts"] += "; mounting is left to start_program"
-        yield from (_row(label, printable(text)) for label, text in rows.items() if text)
+        for label, text in rows.items():
+            texts = guest_lines(info) if label == "Guests" else [text]
+            yield from (_row(label, printable(one)) for one in texts if one)
+            if label == "Guests" and (restriction := restriction_text(info)):
+                yield _row("Restriction", printable(restriction))
         yield from (_row("Failed Start", printable(start_text(x))) for x in info.failed_starts)
 
 
@@ -197,6 +201,8 @@ def _identity_rows(array: ArrayDetail) -> Iterator[str]:
     yield _row("Events", array.events)
     if array.exclusive:
         use = ("not activated", "activated", "migrating")[min(len(array.running), 2)]
+        if array.running[1:] and array.failover and not array.failover.migration:
+            use = f"activated on {len(array.running)} nodes for their guests"
         yield _row("Exclusive", f"yes, {use}")
     yield from _node_rows(array)
     yield from _failover_rows(array)

@@ -162,7 +162,7 @@ def _refuse_if_failover_needs(status: ClusterStatus | None, name: str) -> None:
             cause = f"{name} is the only candidate for the failover of {info.name}"
             hint = run_first("--failover", info.name, "--candidates=")
             raise SetupError(Refusal(Code.CONFLICT, cause, hint))
-        if info.owner == name:
+        if name in (info.owner, *info.holders):
             cause = f"{name} runs the failover of {info.name}"
             raise SetupError(Refusal(Code.CONFLICT, cause, run_first("--drain", name)))
 

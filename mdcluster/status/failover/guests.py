@@ -1,6 +1,6 @@
 """The reply data and the waits of a failover's guests."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from mdcluster.control.arrays import WaitInfo
@@ -9,7 +9,11 @@ from mdcluster.control.failover import (
     GuestInfo,
     crash_text,
     guest_text,
+    is_held,
+    is_spread,
+    listed,
     troubled_guests,
+    unwatched_hosts,
     unwatched_text,
 )
 from mdcluster.core.model.cures import Cure, Hint, mdcadm
@@ -18,9 +22,12 @@ from mdcluster.core.model.failover import (
     GuestState,
     GuestStatus,
     GuestSubstate,
+    Ownership,
     Phase,
     Stage,
 )
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.model.places import GuestPlace
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.failover.guests import guest_names, guest_notes
 
@@ -33,17 +40,47 @@ _VIRSH_CURES: Final[dict[str, tuple[str, str]]] = {
 """By a guest's state: the words before the command that ends it, and that command's verb."""
 
 
-def guest_infos(failover: Failover) -> tuple[GuestInfo, ...]:
-    """Return each guest's state. A guest without a recorded state is given the state of the
-    failover, such as "running" or "stopped"."""
-    notes, usual = guest_notes(failover), "stopped"
-    if failover.ownership:
-        stage = failover.ownership.stage
-        usual = (Stage.STOPPING if stage is Stage.RELEASING else stage).value
-    return tuple(
-        _guest_info(notes[name], usual) if name in notes else GuestInfo(name, usual)
-        for name in guest_names(failover)
-    )
+def stage_text(ownership: Ownership | None) -> str:
+    if ownership is None:
+        return "stopped"
+    return (Stage.STOPPING if ownership.stage is Stage.RELEASING else ownership.stage).value
+
+
+def holders_of(failover: Failover) -> dict[NodeId, Ownership | None]:
+    """Return the run of each node that has the failover's arrays or is getting them, the owner's
+    first."""
+    runs = (failover.ownership, *(one.ownership for one in failover.holdings))
+    found: dict[NodeId, Ownership | None] = {one.owner.node: one for one in runs if one}
+    if failover.migration:
+        found[failover.migration.peer.node] = failover.migration.holding
+    return found
+
+
+def guest_infos(failover: Failover, name_of: Callable[[NodeId], str]) -> tuple[GuestInfo, ...]:
+    """Return each guest's state and place. A guest without a recorded state is given the state of
+    its holder, such as "running" or "stopped"."""
+    notes, names, holders = guest_notes(failover), guest_names(failover), holders_of(failover)
+    owner = failover.ownership.owner.node if failover.ownership else None
+    found = []
+    for name, place in zip(names, failover.places or [GuestPlace("")] * len(names), strict=True):
+        node = None if place.is_stranded else place.node or owner
+        usual = stage_text(holders.get(node) if node else None)
+        usual = "waiting" if place.is_stranded and owner else usual
+        guest = _guest_info(notes[name], usual) if name in notes else GuestInfo(name, usual)
+        move = failover.move if place.is_moving else None
+        found.append(
+            guest._replace(
+                # A migration without places does not record which guests have arrived.
+                node=name_of(node) if node and not failover.migration else "",
+                home=place.home,
+                target=name_of(move.target) if move else place.target,
+                is_moving=move is not None,
+                is_leaving=place.is_leaving,
+                is_anchored=place.is_anchored,
+                memory_mib=place.memory_mib,
+            )
+        )
+    return tuple(found)
 
 
 def _guest_info(note: GuestStatus, usual: str) -> GuestInfo:
@@ -64,23 +101,24 @@ def _end_of_trouble(guest: GuestInfo, info: FailoverInfo) -> str:
     if guest.state == GuestSubstate.ENDED:
         return _libvirt_answers(info)
     is_live = guest.state in (GuestState.IO_ERROR, GuestSubstate.PAUSED, GuestSubstate.ASLEEP)
-    if info.migration and not is_live:
-        return "the migration has ended, since no guest starts until then"
+    if guest.state == "waiting":
+        return f"a candidate has room for its {guest.memory_mib} MiB, and can start it"
+    if is_held(guest, info) and not is_live:
+        return "the migration has ended, since it does not start until then"
     if guest.state in _VIRSH_CURES:
         words, verb = _VIRSH_CURES[guest.state]
         name = ("--domain", guest.name) if guest.name.startswith("-") else (guest.name,)
-        cure = Cure((("virsh", verb, *name),), "" if info.peer else info.owner)
-        return Hint(words, cure, " on its host" if info.peer else "")
+        cure = Cure((("virsh", verb, *name),), guest.node)
+        return Hint(words, cure, "" if guest.node else " on its host")
     if guest.state == GuestState.UNSTARTED:
-        log = (
-            "" if guest.detail else f" that journalctl -u mdcluster-failover names on {info.owner}"
-        )
+        host = guest.node or info.owner
+        log = "" if guest.detail else f" that journalctl -u mdcluster-failover names on {host}"
         return f"you fix the cause{log}; the failover keeps trying"
     return "the failover has started it"
 
 
 def _libvirt_answers(info: FailoverInfo) -> str:
-    hosts = " and ".join(filter(None, (info.owner, info.peer)))
+    hosts = listed(unwatched_hosts(info))
     return f"libvirt answers on {hosts}; a restart of its daemon stops no guest"
 
 
@@ -89,6 +127,7 @@ def migration_wait(info: FailoverInfo, text: str) -> WaitInfo:
 
     If the migration has a problem, or has halted with guests on both nodes, the entry's cause is
     `GUEST` instead of `MOVING`, because no crashed guest is restarted until the migration ends.
+    Both happen only to guests that have no places.
     """
     cause, ends = WaitCause.MOVING, "the migration has ended"
     if info.migration == Phase.SPLIT:
@@ -107,7 +146,9 @@ def reunion(info: FailoverInfo) -> str:
 
 
 def guest_differences(was: FailoverInfo, now: FailoverInfo) -> Iterator[str]:
-    """Yield each crash, and each change of a guest's state that is not merely the failover's."""
+    """Yield each crash, and each change of a guest's state or place that is not merely the
+    failover's."""
+    yield from _place_differences(was, now)
     before, troubled = {one.name: one for one in was.guests}, troubled_guests(now)
     for guest in now.guests:
         old = before.get(guest.name, GuestInfo(guest.name, was.state))
@@ -115,7 +156,25 @@ def guest_differences(was: FailoverInfo, now: FailoverInfo) -> Iterator[str]:
             yield crash_text(guest, now)
         is_own = old.state != was.state or guest.state != now.state
         is_shown = now.state == Stage.RUNNING or guest in troubled
+        is_shown = is_shown and "waiting" not in (old.state, guest.state)  # Its place says so.
         if old.state != guest.state and is_own and is_shown:
             has_cause = guest.detail and guest in troubled and guest.crashes <= old.crashes
             cause = f" ({guest.detail})" if has_cause else ""
             yield f"guest {guest.name}: {old.state} -> {guest.state}{cause}"
+
+
+def _place_differences(was: FailoverInfo, now: FailoverInfo) -> Iterator[str]:
+    before, events = {one.name: one for one in was.guests}, dict[str, list[str]]()
+    is_apart = is_spread(was) or is_spread(now)
+    for guest in (one for one in now.guests if one.name in before):
+        old, texts = before[guest.name], []
+        if is_apart and now.owner and old.node != guest.node:
+            texts.append(f"{old.node or 'no node'} -> {guest.node or 'no node'}")
+        if old.home != guest.home:
+            texts.append(f"home {guest.home}" if guest.home else "no home")
+        if old.is_anchored != guest.is_anchored:
+            texts.append("anchored" if guest.is_anchored else "no longer anchored")
+        for text in texts:
+            events.setdefault(text, []).append(guest.name)
+    for text, names in events.items():
+        yield f"{'guests' if names[1:] else 'guest'} {listed(names)}: {text}"

@@ -1,6 +1,7 @@
 """The reply data, the waits and the changes of failovers."""
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.failover import (
@@ -12,7 +13,9 @@ from mdcluster.control.failover import (
     ServiceFailure,
     VolumeInfo,
     failure_count,
+    hosts_of,
     is_outage,
+    listed,
     settings_of,
     state_text,
     summary,
@@ -26,13 +29,16 @@ from mdcluster.core.model.failover import Failover, Mode, Phase, Stage
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.failover.lifecycle import failover_of
+from mdcluster.core.rules.failover.migration import obstacle
 from mdcluster.core.view import NodeView
 from mdcluster.status import remembered
 from mdcluster.status.failover.guests import (
     guest_differences,
     guest_infos,
     guest_waits,
+    holders_of,
     migration_wait,
+    stage_text,
 )
 
 ArrayNames = Mapping[ArrayId, str]
@@ -68,9 +74,16 @@ def _voter_name(cluster: ClusterState, node: NodeId) -> str:
 def describe(failover: Failover, cluster: ClusterState, names: ArrayNames) -> FailoverInfo:
     config, services, ownership = failover.config, failover.config.services, failover.ownership
     state, owner = "waiting" if failover.mode is Mode.AUTOMATIC else "stopped", ""
+    name_of = partial(_voter_name, cluster)
     if ownership:
-        state = (Stage.STOPPING if ownership.stage is Stage.RELEASING else ownership.stage).value
-        owner = _voter_name(cluster, ownership.owner.node)
+        state, owner = stage_text(ownership), name_of(ownership.owner.node)
+    holders = {name_of(node): stage_text(run) for node, run in holders_of(failover).items()}
+    phase, source, peer, next_owner = "", "", "", failover.next_owner
+    if move := failover.move:
+        phase, source, peer = move.phase.value, name_of(move.source), name_of(move.target)
+        next_owner = peer if move.takes_ownership else next_owner
+    elif migration := failover.migration:
+        phase, source, peer = migration.phase.value, owner, name_of(migration.peer.node)
     return FailoverInfo(
         name=names.get(failover.key, failover.key),
         volumes=tuple(
@@ -107,10 +120,16 @@ def describe(failover: Failover, cluster: ClusterState, names: ArrayNames) -> Fa
         more_addresses=services.more_addresses,
         is_changing=failover.former_services is not None,
         failed_change=failover.failed_change,
-        guests=guest_infos(failover),
-        migration=failover.migration.phase.value if failover.migration else "",
-        peer=_voter_name(cluster, failover.migration.peer.node) if failover.migration else "",
-        libvirt=failover.config.services.runs_guests,
+        guests=guest_infos(failover, name_of),
+        migration=phase,
+        peer=peer,
+        libvirt=services.runs_guests,
+        holders=tuple(holders),
+        stopping_holders=tuple(x for x, stage in holders.items() if stage == Stage.STOPPING),
+        source=source,
+        moves_cold=move.is_cold if move else failover.moves_cold,
+        next_owner=next_owner,
+        together=(obstacle(services) or "") if services.runs_guests else "",
     )
 
 
@@ -142,7 +161,7 @@ def wait_of(
         text = f"{subject} has given up after {failure_count(info)} failures: "
         text += "; ".join(failures)
         cause, ends = WaitCause.FAILOVER, Hint("you fix that, and run ", resume)
-    elif info.migration and runs_normally and not info.has_fault:
+    elif info.migration and runs_normally and not (info.has_fault or _is_about_others(info)):
         return migration_wait(info, f"{subject} is {summary(info)}")
     elif info.problem:
         cause = WaitCause.MOVING if runs_normally and not info.has_fault else WaitCause.FAILOVER
@@ -158,8 +177,15 @@ def wait_of(
     return WaitInfo(info.name, text, 0, cause.value, (), ends)
 
 
+def _is_about_others(info: FailoverInfo) -> bool:
+    """Return whether the failover has a problem that its migration does not cause."""
+    return bool(info.problem) and any(one.node for one in info.guests)
+
+
 def _next_step(info: FailoverInfo) -> str:
     resume = mdcadm("--failover-resume", info.name)
+    if info.stopping_holders[1:]:
+        return f"{listed(info.stopping_holders)} have finished, or are fenced"
     if info.owner:
         return f"{info.owner} has finished, or is fenced"
     if info.mode == Mode.SUSPENDED:
@@ -170,25 +196,26 @@ def _next_step(info: FailoverInfo) -> str:
 
 
 def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
-    if info.state == Stage.STOPPING:
+    if info.stopping_holders:
         reboot = "reboot that host, which shuts down all that still runs there"
-        return f"you end whatever still uses it on {info.owner}, or {reboot}"
+        return f"you end whatever still uses it on {listed(info.stopping_holders)}, or {reboot}"
     if info.mode == Mode.SUSPENDED:
         return Hint("you run ", mdcadm("--failover-resume", info.name))
     if info.has_fault and info.state == Stage.STARTING:  # A start that merely waits moves nothing.
         return f"that is fixed on {info.owner}"
     if info.has_fault:
         return f"that is fixed on {info.owner}, or another candidate can serve it"
-    may_stay = info.owner not in drained and info.owner in (info.candidates or (info.owner,))
-    if info.owner and may_stay:
+    hosts = hosts_of(info)
+    leaving = [x for x in hosts if x in drained or x not in (info.candidates or hosts)]
+    if info.owner and not leaving:
         return "that is fixed"
     if info.owner and info.failed_move:
         return Hint("you fix that, and run ", mdcadm("--failover-resume", info.name))
-    who = " or ".join(node for node in info.candidates if node not in (info.owner, *drained))
+    who = " or ".join(node for node in info.candidates if node not in (*leaving, *drained))
     taken = f"{who or 'a candidate'} can take it"
     if usable := [node for node in drained if node in (info.candidates or drained)]:
         node = usable[0]  # The services would start there at once, unless it is their owner.
-        when = "you cancel the drain" if node == info.owner else f"you have finished work on {node}"
+        when = "you cancel the drain" if node in hosts else f"you have finished work on {node}"
         return Hint(taken, f", or {when} and run ", mdcadm("--undrain", node))
     return f"{taken}; the writer keeps trying"
 
@@ -214,6 +241,8 @@ def _whereabouts(info: FailoverInfo) -> object:
         info.state,
         info.epoch,
         info.target,
+        info.next_owner,
+        tuple(one.name for one in info.guests if one.is_moving),
         info.peer,
         is_split,
         bool(info.peer and info.failed_move),

@@ -8,7 +8,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from mdcluster.control.arrays import WaitInfo
-from mdcluster.control.failover import guests_text, summary
+from mdcluster.control.failover import guest_lines, summary
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model import changes
 from mdcluster.core.model import failover as model
@@ -94,7 +94,7 @@ def test_a_guest_that_does_not_execute_is_in_every_report(text):
     failover = noted(*TROUBLES[text])
     (wait,) = views.named_waits(view(failover))
     assert wait.reason == f"the guest {NAME} {text} on n0: the cause"
-    assert guests_text(*infos(view(failover))) == f"web, {NAME} ({text}: the cause)"
+    assert guest_lines(*infos(view(failover))) == [f"web, {NAME} ({text}: the cause)"]
     assert f"{NAME} ({text}" in watch(failover)
     assert health(failover) == "degraded"
     assert history(RUNNING, failover).startswith(f"guest {NAME}: running -> ")
