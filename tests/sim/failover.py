@@ -24,7 +24,7 @@ from mdcluster.core.model.failover import Mode, Readiness, Stage
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.rules.failover import lifecycle as rules
-from mdcluster.core.rules.failover import migration as migrations
+from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.guests import guest_names
 from tests.sim import held_levels, site_worlds, ties
 from tests.sim.faults import SECOND_US
@@ -143,7 +143,7 @@ class Failovers:
                     self.world.check.fail(f"(13) {state.name} has left services on {host.name}")
 
     def _is_owner(self, host):
-        views = (migrations.as_seen_by(group, host.node) for group in self.groups)
+        views = (places.as_seen_by(group, host.node) for group in self.groups)
         return host.up and any(
             one.ownership
             and one.ownership.owner == host.core.env.me

@@ -9,8 +9,8 @@ Two hosts never run a failover's services at once, because they never both have 
   writer waits for that. A later writer grants I/O leases again, so the node renews the service
   lease only while entries of the current term still show it as the owner.
 
-In a live migration, two nodes hold a failover. Each applies these rules as if it were the owner,
-and its `Duty` keeps the guests apart (`failover/migration.py`).
+Several nodes can hold a failover of guests. Each applies these rules as if it were the owner, and
+its `Share` keeps the guests apart (`failover/holders.py`).
 """
 
 from collections.abc import Callable
@@ -41,6 +41,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
+from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.fitness import Condition, doubtful_failovers
 from mdcluster.core.rules.failover.guests import guest_names, guests_off
@@ -68,6 +69,7 @@ class LocalServices:
         self._readiness: Readiness | None = None  # None until the agent's state is known
         self._statuses: dict[ArrayId, ServiceStatus] = {}
         self._unfit: tuple[Unfitness, ...] = ()
+        self._memory_mib = 0
         self._checks = Checks()
         self._orders: dict[ArrayId, Order] = {}
         self._lease_until_ms = 0
@@ -78,7 +80,7 @@ class LocalServices:
         self._is_rebooting = False
 
     def on_observed(self, ev: ServicesObserved) -> None:
-        self._readiness, self._unfit = ev.readiness, ev.unfit
+        self._readiness, self._unfit, self._memory_mib = ev.readiness, ev.unfit, ev.memory_mib
         self._statuses = {status.group: status for status in ev.statuses}
 
     def on_checked(self, ev: SelfChecked) -> None:
@@ -108,13 +110,13 @@ class LocalServices:
     def holds(self, array: ArrayId) -> bool:
         """Return whether services on this host may depend on the array."""
         failover = rules.holder_of(self._stable_state.cluster, array)
-        view = failover and migrations.as_seen_by(failover, self._env.me.node)
+        view = failover and places.as_seen_by(failover, self._env.me.node)
         return view is not None and self._unfinished_ownership(view) is not None
 
     @property
     def _failovers(self) -> tuple[Failover, ...]:
         me = self._env.me.node
-        return tuple(migrations.as_seen_by(x, me) for x in self._stable_state.cluster.failovers)
+        return tuple(places.as_seen_by(x, me) for x in self._stable_state.cluster.failovers)
 
     @property
     def has_inherited_lease(self) -> bool:
@@ -192,7 +194,14 @@ class LocalServices:
             self._give(self._order_to_run(failover, ownership))
 
     def _order_to_run(self, failover: Failover, ownership: Ownership) -> Order:
-        peer = failover.migration.peer if failover.migration else self._env.me
+        me, name_of = self._env.me.node, self._env.name_of
+        whole = rules.failover_of(self._stable_state.cluster, failover.key)
+        assert whole is not None
+        if whole.migration:
+            duty, peer = migrations.duty_of(whole, me), whole.migration.peer.node
+        else:
+            move, duty = whole.move, places.duty_of(whole, me)
+            peer = move.target if move and move.source == me else me
         return Order(
             failover.key,
             ownership.epoch,
@@ -204,8 +213,9 @@ class LocalServices:
             off=guests_off(failover),
             definitions=failover.definitions,
             turn=failover.turn,
-            duty=migrations.duty_of(failover, self._env.me.node),
-            peer="" if peer == self._env.me else self._env.name_of(peer.node),
+            duty=duty,
+            peer="" if peer == me else name_of(peer),
+            share=places.share_of(whole, me, name_of),
         )
 
     def _keep_movable(self, failover: Failover, array: ArrayId) -> None:
@@ -306,7 +316,9 @@ class LocalServices:
         mine = (x for x in failovers if x.ownership and x.ownership.owner.node == self._env.me.node)
         statuses = tuple(self._statuses[one.key] for one in mine if one.key in self._statuses)
         failing = tuple(one.key for one in failovers if self._checks.expects_failure(one.key))
-        report = ServiceReport(self._stable_state.term, readiness, statuses, self._unfit, failing)
+        report = ServiceReport(
+            self._stable_state.term, readiness, statuses, self._unfit, failing, self._memory_mib
+        )
         if report != self._last_report:
             self._last_report = report
             self._env.send(writer, report)

@@ -9,7 +9,7 @@ from mdcluster.core.model.failover import Failover, Mode, Stage
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.failover.guests import has_guests
 from mdcluster.core.rules.failover.lifecycle import is_candidate
-from mdcluster.core.rules.failover.migration import obstacle
+from mdcluster.core.rules.failover.places import obstacle
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.model.guests import ArrivalOutlook
 from mdcluster.failover.model.questions import Move

@@ -27,7 +27,7 @@ from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.rules.failover.guests import guests_off
 from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
-from mdcluster.core.rules.failover.migration import as_seen_by
+from mdcluster.core.rules.failover.places import as_seen_by
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests.bundles import decode, encode
 from mdcluster.failover.guests.domain import GuestError

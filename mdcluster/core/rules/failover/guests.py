@@ -1,10 +1,10 @@
 """The record of a failover's guests: their names and states.
 
-Only the owner sees the guests, so the writer copies both from the owner's status. The next owner
+Only a holder sees its guests, so the writer copies both from the holders' statuses. The next holder
 takes the guests from the guest area, and learns from the record which of them stay off.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -20,6 +20,8 @@ from mdcluster.core.model.failover import (
     ServiceStatus,
 )
 from mdcluster.core.model.feature_table import Feature
+from mdcluster.core.model.places import GuestFacts, GuestPlace
+from mdcluster.core.rules.failover.places import places_by_name, with_places
 
 DETAILED_NOTES_MAX: Final = 3
 """A failover keeps the causes of only this many guests' states, so that the cluster entry stays
@@ -64,7 +66,7 @@ def with_guest_notes(failover: Failover, statuses: Iterable[GuestStatus]) -> Fai
 def storable(status: ServiceStatus, cluster: ClusterState) -> ServiceStatus:
     """Return the status without the remarks on its guests that an older node could not read."""
     if not cluster.supports(Feature.GUEST_AREA):
-        status = replace(status, pool=None)
+        status = replace(status, pool=None, facts=None)
     if cluster.supports(Feature.GUEST_REPORTS):
         return status
     return replace(status, guests=tuple(GuestStatus(x.name, x.state) for x in status.guests))
@@ -127,7 +129,8 @@ def with_origin(failover: Failover, definitions: str, importer: str = "") -> Fai
     An empty value keeps the old one. Both are forgotten once the guest area has the guests.
     """
     if not has_guests(failover):
-        return renumbered(failover, replace(failover, definitions="", importer="", pool=None))
+        blank = replace(failover, definitions="", importer="", pool=None, places=None)
+        return renumbered(failover, blank)
     if failover.pool is not None:
         return replace(failover, definitions="", importer="")
     definitions, importer = definitions or failover.definitions, importer or failover.importer
@@ -142,12 +145,42 @@ def is_current(failover: Failover, status: ServiceStatus) -> bool:
     return failover.ownership is not None and status.revision == failover.ownership.revision
 
 
+def listed_in(failover: Failover, status: ServiceStatus) -> dict[str, GuestFacts] | None:
+    """Return the pool in the owner's status, by name, or None if the status has none.
+
+    A pool of an earlier turn does not count, since it may lack the guests of a former owner.
+    """
+    is_recent = failover.places is None or status.turn == failover.turn
+    if status.pool is None or status.facts is None or not is_recent:
+        return None
+    listed = dict(zip(status.pool, status.facts, strict=False))
+    return listed if len(listed) == len(status.pool) == len(status.facts) else None
+
+
+def with_pool(failover: Failover, listed: Mapping[str, GuestFacts]) -> Failover:
+    """Return the failover with these guests. A new one is the owner's, and a renamed one keeps its
+    place and its state."""
+    old = {one.uuid: (name, one) for name, one in places_by_name(failover).items()}
+    notes, kept, places = guest_notes(failover), list[GuestStatus](), list[GuestPlace]()
+    for name, facts in listed.items():
+        former, place = old.get(facts.uuid, (name, GuestPlace(facts.uuid)))
+        places.append(replace(place, memory_mib=facts.memory_mib))
+        if former in notes:
+            kept.append(replace(notes[former], name=name))
+    after = renumbered(failover, replace(failover, pool=(*listed,), places=(*places,)))
+    return with_guest_notes(after, kept)
+
+
 def with_reported_guests(failover: Failover, status: ServiceStatus) -> Failover:
     """Return the failover with its guests and their states, as its owner reports them in `status`.
 
     A guest that the status does not list keeps its recorded state.
     """
-    if status.pool is not None:
+    if (listed := listed_in(failover, status)) is not None:
+        anchored = {one.uuid for one in listed.values() if one.is_anchored}
+        failover = with_pool(failover, listed)
+        failover = with_places(failover, lambda x: replace(x, is_anchored=x.uuid in anchored))
+    elif status.pool is not None and failover.places is None:
         failover = renumbered(failover, replace(failover, pool=status.pool))
     failover = with_guest_notes(failover, (*guest_notes(failover).values(), *status.guests))
     return with_origin(failover, status.definitions)

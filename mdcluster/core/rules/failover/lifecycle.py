@@ -2,6 +2,7 @@
 
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final, assert_never
 
 from mdcluster.core.model import changes
@@ -18,10 +19,10 @@ from mdcluster.core.model.failover import (
     Services,
     Stage,
 )
-from mdcluster.core.model.ids import ArrayId, Incarnation
+from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.exclusive import not_exclusive_refusal
-from mdcluster.core.rules.failover import nesting
+from mdcluster.core.rules.failover import nesting, places, wishes
 from mdcluster.core.rules.failover.guests import has_guests, keeping_pool, renumbered, with_origin
 from mdcluster.core.timing import Timing
 
@@ -151,6 +152,15 @@ def change_failover(
             return replace(
                 cluster, drained=(*kept, node) if on else tuple(kept), failovers=failovers
             )
+        case changes.Evacuate(node):
+            name_of = partial(_node_name, cluster)
+            failovers = tuple(
+                wishes.evacuated(one, node, name_of) if one.mode is Mode.AUTOMATIC else one
+                for one in cluster.failovers
+            )
+            return replace(cluster, failovers=failovers)
+        case changes.MoveGuests() | changes.MoveFailover(owner_only=True):
+            result = _partial_move(cluster, change, arrays)
         case changes.SetFailover(config, definitions, importer):
             result = _configure(cluster, config, arrays)
             if isinstance(result, Failover):
@@ -164,14 +174,17 @@ def change_failover(
     return result if isinstance(result, Refusal) else _with_failover(cluster, result)
 
 
+def _node_name(cluster: ClusterState, node: NodeId) -> str:
+    voter = cluster.voter(node)
+    return voter.name if voter else ""
+
+
 def _owner_name(cluster: ClusterState, failover: Failover) -> str:
-    owner = cluster.voter(failover.ownership.owner.node) if failover.ownership else None
-    return owner.name if owner else ""
+    return _node_name(cluster, failover.ownership.owner.node) if failover.ownership else ""
 
 
 def _after_drain(cluster: ClusterState, failover: Failover, change: changes.SetDrained) -> Failover:
-    peer = cluster.voter(failover.migration.peer.node) if failover.migration else None
-    if change.node not in (_owner_name(cluster, failover), peer and peer.name):
+    if change.node not in (_node_name(cluster, node) for node in places.holder_nodes(failover)):
         return failover
     failover = _free_to_leave(failover) if change.on else replace(failover, failed_move="")
     return _moving_cold(failover, cold=change.on and change.cold)
@@ -188,7 +201,7 @@ def _free_to_leave(failover: Failover) -> Failover:
     A node with a listed failure counts as tried, so the failover would otherwise go straight back
     to its owner.
     """
-    return replace(without_failures(failover), failed_move="", moves_cold=False)
+    return replace(without_failures(wishes.untried(failover)), failed_move="", moves_cold=False)
 
 
 def without_failures(failover: Failover) -> Failover:
@@ -216,24 +229,66 @@ def _command(
 ) -> Failover | Refusal:
     failover, name = failover_of(cluster, change.group), _name_of(change.group, arrays)
     if failover is None:
-        return Refusal(Code.NOT_FOUND, f"{name} has no failover", "set it up with --failover")
+        return _no_failover(name)
+    failover = wishes.cancelled(failover)
     failover = replace(failover, target="", problem="", has_fault=False, failed_move="")
     failover = _moving_cold(failover, cold=isinstance(change, changes.MoveFailover) and change.cold)
     if isinstance(change, changes.SetFailoverMode):
         return _in_mode(failover, change.mode)
-    if cluster.voter_named(change.node) is None:
-        return unknown_node(cluster, change.node)
-    if change.node in cluster.drained and change.node in (failover.config.nodes or cluster.drained):
-        hint = run_first("--undrain", change.node)
-        return Refusal(Code.CONFLICT, f"{change.node} is drained", hint)
-    if not is_candidate(cluster, failover, change.node):
+    if refusal := _target_refusal(cluster, failover, change.node, arrays):
+        return refusal
+    failover = wishes.all_to(failover, change.node, cold=change.cold)
+    return replace(_in_mode(failover, Mode.AUTOMATIC), target=change.node)
+
+
+def _no_failover(name: str) -> Refusal:
+    return Refusal(Code.NOT_FOUND, f"{name} has no failover", "set it up with --failover")
+
+
+def _target_refusal(
+    cluster: ClusterState, failover: Failover, node: str, arrays: Arrays
+) -> Refusal | None:
+    name = _name_of(failover.key, arrays)
+    if cluster.voter_named(node) is None:
+        return unknown_node(cluster, node)
+    if node in cluster.drained and node in (failover.config.nodes or cluster.drained):
+        return Refusal(Code.CONFLICT, f"{node} is drained", run_first("--undrain", node))
+    if not is_candidate(cluster, failover, node):
         return Refusal(Code.CONFLICT, f"{name} may run only on {', '.join(failover.config.nodes)}")
-    if nested := nesting.occupied_nodes(cluster, failover).get(change.node):
-        return nesting_refusal(nested, [change.node], arrays)
+    if nested := nesting.occupied_nodes(cluster, failover).get(node):
+        return nesting_refusal(nested, [node], arrays)
     if failover.mode is Mode.SUSPENDED:
         hint = run_first("--failover-resume", name)
         return Refusal(Code.CONFLICT, f"the failover of {name} is suspended", hint)
-    return replace(_in_mode(failover, Mode.AUTOMATIC), target=change.node)
+    return None
+
+
+def _partial_move(
+    cluster: ClusterState, change: changes.MoveGuests | changes.MoveFailover, arrays: Arrays
+) -> Failover | Refusal:
+    """Move some guests, or only the owner's role. From then on, each guest has a home."""
+    failover, name = failover_of(cluster, change.group), _name_of(change.group, arrays)
+    if failover is None:
+        return _no_failover(name)
+    if refusal := _target_refusal(cluster, failover, change.node, arrays):
+        return refusal
+    whole = Hint("to move it as a whole, run ", mdcadm("--failover-move", name, change.node))
+    if failover.places is None:
+        cause = "has no guests in its guest area yet" if has_guests(failover) else "runs no guests"
+        return Refusal(Code.CONFLICT, f"{name} {cause}", whole)
+    if why := places.obstacle(failover.config.services):
+        return Refusal(Code.CONFLICT, f"the guests of {name} stay together, because {why}", whole)
+    if failover.mode is not Mode.AUTOMATIC:
+        return Refusal(Code.CONFLICT, f"{name} is stopped", run_first("--failover-resume", name))
+    is_moving = failover.target or failover.migration
+    if is_moving or not (failover.ownership and places.is_live(failover.ownership)):
+        return Refusal(Code.BUSY, f"{name} is moving as a whole", "try again afterwards")
+    failover = wishes.with_homes(failover, partial(_node_name, cluster))
+    if isinstance(change, changes.MoveFailover):
+        return replace(failover, next_owner=change.node, failed_move="")
+    if unknown := [one for one in change.guests if one not in places.places_by_name(failover)]:
+        return Refusal(Code.NOT_FOUND, f"{name} has no guest {unknown[0]}", "see mdcadm --cluster")
+    return wishes.some_to(failover, change.guests, change.node, cold=change.cold)
 
 
 def _in_mode(failover: Failover, mode: Mode) -> Failover:
@@ -257,13 +312,14 @@ def settings_refusal(
     others = [failover for failover in cluster.failovers if failover.key != new.key]
     if len(others) >= model.FAILOVERS_MAX:
         return Refusal(Code.LIMIT, f"a cluster can have at most {model.FAILOVERS_MAX} failovers")
+    old = failover_of(cluster, new.key)
     for array in new.arrays:
-        if refusal := unfit_array_refusal(array, arrays.get(array)):
+        is_held = old is not None and places.is_spread(old) and array in old.arrays
+        if not is_held and (refusal := unfit_array_refusal(array, arrays.get(array))):
             return refusal
     for other in others:
         if refusal := _overlap_refusal(config.services, other, arrays):
             return refusal
-    old = failover_of(cluster, new.key)
     if refusal := _new_clash_refusal(cluster, old, config, arrays):
         return refusal
     if old and old.ownership and old.config.services != config.services:
@@ -303,7 +359,8 @@ def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) ->
         return Failover(config)
     new = Failover(config := replace(config, services=keeping_pool(old, config.services)))
     owner, name = _owner_name(cluster, old), _name_of(new.key, arrays)
-    failover = replace(_reconfigured(old, new, owner), failed_change="")
+    holders = (_node_name(cluster, node) for node in places.holder_nodes(old))
+    failover = replace(_reconfigured(old, new, holders), failed_change="")
     if not old.ownership or old.config.services == config.services:
         return failover
     if changed := revised(failover, arrays):
@@ -324,6 +381,9 @@ def _live_change_refusal(cluster: ClusterState, failover: Failover, name: str) -
         return Refusal(Code.CONFLICT, cause, hint)
     if failover.migration:
         return Refusal(Code.BUSY, f"{name} is being migrated", "try again afterwards")
+    if places.is_spread(failover):
+        cause = f"the services of {name} cannot change while several hosts have its guests"
+        return Refusal(Code.CONFLICT, cause, run_first("--failover-move", name, NODE))
     if failover.former_services:
         return Refusal(Code.BUSY, f"{name} is still being changed", "try again afterwards")
     if sum(1 for one in cluster.failovers if one.former_services) >= model.CHANGES_MAX:
@@ -356,14 +416,15 @@ def with_config(failover: Failover, config: FailoverConfig) -> Failover:
     """
     arrays = config.services.arrays
     readonly = tuple(at for at, array in enumerate(arrays) if is_readonly(failover, array))
-    return renumbered(failover, replace(failover, config=config, readonly=readonly))
+    failover = renumbered(failover, replace(failover, config=config, readonly=readonly))
+    return failover if places.can_spread(failover) else wishes.cancelled(failover)
 
 
-def _reconfigured(old: Failover, new: Failover, owner: str) -> Failover:
+def _reconfigured(old: Failover, new: Failover, holders: Iterable[str]) -> Failover:
     mode = Mode.AUTOMATIC if old.mode is Mode.REMOVED else old.mode
     failed_move = old.failed_move if old.config.nodes == new.config.nodes else ""
     failover = replace(with_config(old, new.config), mode=mode, failed_move=failed_move)
-    is_excluded = owner and new.config.nodes and owner not in new.config.nodes
+    is_excluded = new.config.nodes and any(one not in new.config.nodes for one in holders)
     # A command that changes only other settings does not ask for another move.
     asks_to_move = old.config.nodes != new.config.nodes or old.config == new.config
     return _free_to_leave(failover) if is_excluded and asks_to_move else failover
@@ -465,6 +526,7 @@ def command_refusal(
         case (
             changes.SetExclusive(on=False)
             | changes.StartArray(migrate=True)
+            | changes.StartArray(spread=True)
             | changes.ReleaseArray()
             | changes.RenameArray()
             | changes.ForgetArray()

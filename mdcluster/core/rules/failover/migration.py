@@ -1,4 +1,6 @@
-"""The writer's decisions in a live migration, during which a failover has two holders.
+"""The live migration of a failover whose guests have no places, as at feature level 9.
+
+The nodes of release 0.9 follow these rules. Any other failover moves by `moves.py`.
 
     PREPARING -> OPENING -> SENDING -> SETTLING -> ENDING
                     ^          |        ^   |        ^
@@ -26,7 +28,6 @@ A failed migration stops no guest. It ends once either holder has none, and is `
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from enum import Enum, auto
 from typing import Final, assert_never
 
 from mdcluster.core.model.cluster import ClusterState
@@ -40,7 +41,6 @@ from mdcluster.core.model.failover import (
     Mode,
     Ownership,
     Phase,
-    Services,
     ServiceState,
     ServiceStatus,
     Stage,
@@ -49,31 +49,12 @@ from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.core.rules.failover import guests
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.lifecycle import clipped, is_candidate
+from mdcluster.core.rules.failover.moves import trouble
+from mdcluster.core.rules.failover.observations import Fate, Holder, duty_error, has_confirmed
+from mdcluster.core.rules.failover.places import as_seen_by, obstacle
 from mdcluster.core.rules.failover.remembered import without_failed_start
 
-PATIENCE: Final = 30
-"""The time limit of the phases PREPARING and OPENING, each in multiples of `retry_max_ms`."""
-
 _LIVE_STAGES: Final = (Stage.STARTING, Stage.RUNNING)
-
-
-class Fate(Enum):
-    SOUND = auto()
-    CUT_OFF = auto()  # It has lost its storage, which another node still reaches.
-    LAPSING = auto()  # It has lost an array, but its guests may still be running.
-    ENDED = auto()  # Its services are down, or it is fenced and its lease has ended.
-    GONE = auto()  # It has none of the arrays any more.
-
-
-@dataclass(frozen=True, slots=True)
-class Holder:
-    """The writer's knowledge of one of the two holders."""
-
-    fate: Fate = Fate.SOUND
-    status: ServiceStatus | None = None
-    cause: Cause = Cause.HOST_LOST  # why it is lapsing or has ended
-    problem: str = ""  # why it cannot activate or deactivate an array
-    join_epochs: tuple[int, ...] = ()  # those of a new peer, once it has all arrays
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,16 +63,7 @@ class Facts:
     name_of: Callable[[NodeId], str]
     owner: Holder
     peer: Holder
-    is_late: bool  # The phase has exceeded `PATIENCE`.
-
-
-def obstacle(services: Services) -> str | None:
-    """Return why these services cannot be on two hosts at once, or None."""
-    if services.mounts:
-        return f"{services.mount_points[0]} cannot be mounted on two hosts"
-    if services.address:
-        return f"two hosts cannot have the address {services.address}"
-    return f"{services.units[0]} cannot run on two hosts" if services.units else None
+    is_late: bool  # The phase has exceeded `moves.PATIENCE`.
 
 
 def moves_live(failover: Failover) -> bool:
@@ -104,24 +76,6 @@ def begun(failover: Failover, peer: Incarnation) -> Failover:
     return _in_phase(replace(failover, migration=Migration(peer)), Phase.PREPARING)
 
 
-def peer_view(failover: Failover) -> Failover:
-    """Return the failover as if the migration's peer were its owner.
-
-    Until the peer has all arrays, the result has no owner.
-    """
-    assert failover.migration is not None
-    return replace(failover, ownership=failover.migration.holding, cause=failover.migration.cause)
-
-
-def as_seen_by(failover: Failover, node: NodeId) -> Failover:
-    """Return the failover with `node` as its owner if that node is the peer of a migration.
-
-    Otherwise return the failover unchanged. Both holders can thus follow an owner's rules.
-    """
-    is_peer = failover.migration is not None and failover.migration.peer.node == node
-    return peer_view(failover) if is_peer else failover
-
-
 def duty_of(failover: Failover, node: NodeId) -> Duty:
     if (migration := failover.migration) is None:
         return Duty.ALONE
@@ -131,14 +85,10 @@ def duty_of(failover: Failover, node: NodeId) -> Duty:
     return Duty.RECEIVE if admits else Duty.SHARE
 
 
-def has_confirmed(failover: Failover, status: ServiceStatus | None) -> bool:
-    return status is not None and status.turn == failover.turn
-
-
 def may_activate(failover: Failover, owner: ServiceStatus | None) -> bool:
     """Return whether the peer is due to get the arrays."""
     is_preparing = _migration(failover).phase is Phase.PREPARING
-    return is_preparing and has_confirmed(failover, owner) and not _error(failover, owner)
+    return is_preparing and has_confirmed(failover, owner) and not duty_error(failover, owner)
 
 
 def next_step(failover: Failover, facts: Facts) -> Failover:
@@ -189,7 +139,7 @@ def _failed(failover: Failover, why: str) -> Failover:
 def _swapped(failover: Failover, facts: Facts) -> Failover:
     migration, ownership = _migration(failover), _ownership(failover)
     former = replace(migration, peer=ownership.owner, holding=ownership, cause=failover.cause)
-    swapped = replace(peer_view(failover), migration=former)
+    swapped = replace(as_seen_by(failover, migration.peer.node), migration=former)
     return replace(swapped, former_owner=facts.name_of(migration.peer.node))
 
 
@@ -279,7 +229,7 @@ def _peer_leaves(
         after = _dismissed(failover, peer.cause)
     elif is_live and failover.mode not in (Mode.AUTOMATIC, Mode.SUSPENDED):
         after = _dismissed(failover, Cause.COMMAND)
-    elif is_live and _has_failed(peer) and (failover.mode is Mode.AUTOMATIC or not was_owner):
+    elif is_live and peer.has_failed and (failover.mode is Mode.AUTOMATIC or not was_owner):
         after = _dismissed(failover, Cause.SERVICE_FAILED)
     else:
         return None
@@ -287,21 +237,8 @@ def _peer_leaves(
         return after
     if was_owner:
         return _taken_over(after, facts)
-    why = _trouble(_migration(after).cause, _names(failover, facts)[1], peer)
+    why = trouble(_migration(after).cause, _names(failover, facts)[1], peer)
     return _failed(after, why) if why else after
-
-
-def _has_failed(holder: Holder) -> bool:
-    return holder.status is not None and holder.status.state is ServiceState.FAILED
-
-
-def _trouble(cause: Cause, name: str, holder: Holder) -> str:
-    return {
-        Cause.HOST_LOST: f"{name} was lost",
-        Cause.SHUTDOWN: f"{name} has shut down",
-        Cause.STORAGE_LOST: f"{name} has lost its storage",
-        Cause.SERVICE_FAILED: f"on {name}, {holder.status.detail if holder.status else ''}",
-    }.get(cause, "")
 
 
 # --- the phases ------------------------------------------------------------------------------
@@ -316,16 +253,16 @@ def _before_activation(failover: Failover, facts: Facts) -> Failover:
     migration, (owner, name), peer = _migration(failover), _names(failover, facts), facts.peer
     if migration.phase is Phase.ENDING:
         return _dropped(failover) if peer.fate is Fate.GONE else _noting(failover, peer.problem)
-    is_sound = facts.owner.fate is Fate.SOUND and not _has_failed(facts.owner)
+    is_sound = facts.owner.fate is Fate.SOUND and not facts.owner.has_failed
     if not is_sound or _destination(failover, facts) != name or failover.moves_cold:
         return _in_phase(failover, Phase.ENDING)
     if peer.join_epochs:
         holding = Ownership(migration.peer, peer.join_epochs, Stage.STARTING, failover.restarts)
         failover = replace(failover, migration=replace(migration, holding=holding))
         return _in_phase(failover, Phase.OPENING)
-    why = _error(failover, facts.owner.status) or peer.problem
+    why = duty_error(failover, facts.owner.status) or peer.problem
     if peer.fate is not Fate.SOUND:
-        why = _trouble(peer.cause, name, peer)
+        why = trouble(peer.cause, name, peer)
     elif facts.is_late and not why:
         why = f"{name if has_confirmed(failover, facts.owner.status) else owner} has not got ready"
     return _in_phase(_failed(failover, why), Phase.ENDING) if why else failover
@@ -337,7 +274,7 @@ def _next_phase(failover: Failover, facts: Facts) -> Failover:
         case Phase.OPENING:
             return _open(failover, facts)
         case Phase.SENDING | Phase.HALTING if has_confirmed(failover, owner):
-            why = _error(failover, owner)
+            why = duty_error(failover, owner)
             return _in_phase(_failed(failover, why) if why else failover, Phase.SETTLING)
         case Phase.SENDING:
             return failover if _goes_on(failover, facts) else _in_phase(failover, Phase.HALTING)
@@ -356,7 +293,7 @@ def _next_phase(failover: Failover, facts: Facts) -> Failover:
 def _open(failover: Failover, facts: Facts) -> Failover:
     migration, (owner, name) = _migration(failover), _names(failover, facts)
     statuses = facts.owner.status, facts.peer.status
-    if why := _error(failover, statuses[0]) or _error(failover, statuses[1]):
+    if why := duty_error(failover, statuses[0]) or duty_error(failover, statuses[1]):
         failover = _failed(failover, why)
     elif _goes_on(failover, facts) and all(has_confirmed(failover, one) for one in statuses):
         return _in_phase(_both_running(failover, facts), Phase.SENDING)
@@ -433,10 +370,6 @@ def _destination(failover: Failover, facts: Facts) -> str:
 
 def _goes_on(failover: Failover, facts: Facts) -> bool:
     return _destination(failover, facts) == _names(failover, facts)[1] and not failover.moves_cold
-
-
-def _error(failover: Failover, status: ServiceStatus | None) -> str | None:
-    return status.duty_error if status and has_confirmed(failover, status) else None
 
 
 def _has_guests(holder: Holder) -> bool:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import Failover
 from mdcluster.core.model.ids import ArrayId, NodeId
+from mdcluster.core.rules.failover.places import holder_nodes
 
 
 class Nesting(NamedTuple):
@@ -40,9 +41,8 @@ def _nestings(cluster: ClusterState, failover: Failover) -> Iterator[tuple[Failo
 
 
 def holders(failover: Failover) -> set[NodeId]:
-    """Return the nodes that may have the failover's mounts: its owner, and a migration's peer."""
-    owner = {failover.ownership.owner.node} if failover.ownership else set()
-    return owner | ({failover.migration.peer.node} if failover.migration else set())
+    """Return the nodes that may have the failover's arrays."""
+    return {*holder_nodes(failover)}
 
 
 def occupied_nodes(cluster: ClusterState, failover: Failover) -> dict[str, Nesting]:

@@ -20,6 +20,7 @@ from mdcluster.core.rules.failover.lifecycle import (
     with_config,
     without_failures,
 )
+from mdcluster.core.rules.failover.places import gathered
 from mdcluster.core.timing import Timing
 
 TRIES_MAX: Final = 32
@@ -85,7 +86,7 @@ def released(failover: Failover) -> Failover:
     An automatic failover becomes `FAILED` once its failures have reached `TRIES_MAX`.
     """
     mode = Mode.FAILED if gives_up(failover) else failover.mode
-    return replace(failover, ownership=None, mode=mode, problem="", restarts=0)
+    return replace(gathered(failover), ownership=None, mode=mode, problem="", restarts=0)
 
 
 # --- the owner's state -----------------------------------------------------------------------
@@ -184,7 +185,7 @@ def sent_back(failover: Failover, why: str) -> Failover:
     The result has no owner, and its next start is directed to that same node.
     """
     failover = replace(
-        failover, ownership=None, target="", problem="", restarts=failover.restarts + 1
+        gathered(failover), ownership=None, target="", problem="", restarts=failover.restarts + 1
     )
     return replace(failover, origin=failover.former_owner, failed_move=clipped(why))
 

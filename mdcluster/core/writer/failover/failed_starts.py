@@ -110,6 +110,19 @@ class FailedStarts:
         failed = [one for one in status.guests if one.has_failed_to_start]
         return remembered.with_failed_guests(failover, owner, failed)
 
+    def after_status(
+        self,
+        failover: Failover,
+        status: ServiceStatus,
+        storage: StorageWatch | None,
+        ready: Mapping[str, Incarnation],
+    ) -> Failover:
+        """Return the failover, as one of its holders sees it, with that holder's failed starts."""
+        failover = self.after_report(failover, status, storage, ready)
+        if status.state is not ServiceState.FAILED:
+            return failover
+        return self.after_failure(failover, status.detail or "it failed", storage, ready)
+
     def _is_excused(
         self, failover: Failover, storage: StorageWatch | None, ready: Mapping[str, Incarnation]
     ) -> bool:

@@ -95,8 +95,11 @@ class Placement:
             self._propose(replace(start, readonly=is_readonly(failover, array)))
         return None
 
-    def share(self, node: Incarnation, states: list[ArrayState]) -> tuple[int, ...]:
-        """Propose the next step in activating the arrays on `node` too, for a live migration.
+    def share(
+        self, node: Incarnation, states: list[ArrayState], *, spread: bool
+    ) -> tuple[int, ...]:
+        """Propose the next step in activating the arrays on `node` too. Unless they are to
+        `spread`, only one other node may have them.
 
         Return () until the node has all arrays. Then return its join epochs, the numbers that
         identify its present activation of each array.
@@ -108,7 +111,8 @@ class Placement:
         if missing[0].uuid in self._activated:
             self._pass_over(name, f"{name} has dropped {missing[0].name}; see its log")
         elif name not in self.refusals:
-            self._propose(StartArray(missing[0].uuid, node=node.node, exclusive=True, migrate=True))
+            start = StartArray(missing[0].uuid, node=node.node, exclusive=True, migrate=True)
+            self._propose(replace(start, spread=spread))
         return ()
 
     def release(self, states: list[ArrayState], only: NodeId | None = None) -> bool:

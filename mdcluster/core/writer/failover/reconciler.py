@@ -11,11 +11,12 @@
 * A change of running services replaces the whole list in one commit, so a takeover runs either the
   old list or the new one. The old list stays reserved until the owner has reported on the change,
   or is down, so no other failover can take a dropped array or address too early.
-* A planned move of guests is a live migration (`failover/migration.py`), in which a second node
-  holds the arrays. The rules above apply to each of the two.
+* Several nodes can hold the arrays for their guests (`failover/holders.py`). The rules above apply
+  to each of them.
 """
 
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -39,14 +40,14 @@ from mdcluster.core.model.failover import (
     Stage,
 )
 from mdcluster.core.model.feature_table import Feature
-from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation
+from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
-from mdcluster.core.rules.failover import guests, nesting
+from mdcluster.core.rules.failover import guests, holders, moves, nesting, places, planning, room
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.fitness import Condition, doubtful_failovers, has_doubts
-from mdcluster.core.rules.failover.migration import Fate, Holder
+from mdcluster.core.rules.failover.observations import Fate, Holder, Scene
 from mdcluster.core.writer.commit.commits import Commits
 from mdcluster.core.writer.commit.evaluation import committed_cluster, committed_state
 from mdcluster.core.writer.commit.rounds import Rounds
@@ -71,10 +72,9 @@ class _PlannedMove:
 @dataclass(slots=True)
 class _Progress:
     """The writer's notes on a failover's present step, such as when it began and which activations
-    were tried. They are discarded when the failover's ownership, mode, target or migration
-    changes."""
+    were tried. They are discarded when the failover's ownership, mode, target or move changes."""
 
-    key: tuple[Ownership | None, Mode, str, Migration | None]
+    key: object
     since_ms: int
     placement: Placement
     storage: StorageWatch | None = None
@@ -82,6 +82,7 @@ class _Progress:
     takeover_ms: int | None = None
     fault_since_ms: int | None = None
     peer: _Progress | None = None  # the same notes on a migration's second holder
+    holders: dict[Ownership, _Progress] = field(default_factory=dict)  # These outlast the step.
 
 
 class FailoverReconciler:
@@ -102,6 +103,7 @@ class FailoverReconciler:
         self._rounds = rounds
         self._reports: dict[str, tuple[Incarnation, ServiceReport]] = {}  # by node
         self._progress: dict[ArrayId, _Progress] = {}
+        self._planned: dict[ArrayId, Failover] = {}  # with the steps that are not committed yet
         self._starts = FailedStarts(env)
         self._placement_count = 0
         self._is_reconciling = False
@@ -126,13 +128,15 @@ class FailoverReconciler:
             del self._progress[removed]
             self._starts.forget(removed)
         pending = (one.change for one in pending_proposals(self._commits.pipelines[CLUSTER_KEY]))
-        advancing = {one.before.key for one in pending if isinstance(one, AdvanceFailover)}
+        advancing = {x.before.key: x.after for x in pending if isinstance(x, AdvanceFailover)}
+        self._planned = failovers | advancing
         for failover in failovers.values():
             is_due = key in (CLUSTER_KEY, *failover.arrays) and failover.key not in advancing
             after = self._next(failover) if is_due else failover
             if after != failover:
+                self._planned[failover.key] = after
                 self._commits.propose_internal(AdvanceFailover(failover, after))
-            elif key in failover.arrays and not failover.ownership:
+            elif key in failover.arrays and (failover.holdings or not failover.ownership):
                 wake_in(self._env, self._env.timing.retry_min_ms)  # That commit is still pending.
         self._is_reconciling = False
 
@@ -176,10 +180,16 @@ class FailoverReconciler:
         return status and guests.storable(status, self._cluster)
 
     def _progress_of(self, failover: Failover) -> _Progress:
-        key = failover.ownership, failover.mode, failover.target, failover.migration
-        if failover.key not in self._progress or self._progress[failover.key].key != key:
+        wishes = (
+            failover.next_owner,
+            [x.target for x in failover.places or () if places.has_wish(x)],
+        )
+        move = failover.target, failover.migration, failover.move, wishes
+        key = failover.ownership, failover.mode, move
+        if (former := self._progress.get(failover.key)) is None or former.key != key:
             now_ms = self._env.now_ms
             progress = self._progress[failover.key] = _Progress(key, now_ms, self._new_placement())
+            progress.holders = former.holders if former else {}
             if failover.migration:
                 progress.peer = _Progress(key, now_ms, self._new_placement())
         return self._progress[failover.key]
@@ -263,8 +273,11 @@ class FailoverReconciler:
             )
         if failover.migration:
             return self._migrate(failover, failover.migration, progress)
-        if ownership.stage is Stage.RELEASING:
+        if ownership.stage is Stage.RELEASING and not failover.holdings:
             return self._release(failover, ownership.owner)
+        if places.is_spread(failover):
+            return self._spread(failover, progress)
+        progress.holders = {}
         has_arrays = rules.has_all_arrays(ownership, map(self._state, failover.arrays))
         if has_arrays:
             failover = policy.with_readonly(failover, self._states(failover))
@@ -288,24 +301,103 @@ class FailoverReconciler:
         assert progress.peer is not None
         owner = self._holder(failover, progress)
         if migration.holding:
-            peer = self._holder(migrations.peer_view(failover), progress.peer)
+            peer = self._holder(places.as_seen_by(failover, migration.peer.node), progress.peer)
         elif migration.phase is Phase.ENDING:
             peer = self._releasing(failover, migration.peer, progress.peer)
         elif self._detector.is_fenced_or_preempted(migration.peer):
             peer = Holder(Fate.ENDED)
         elif owner.fate is Fate.SOUND and migrations.may_activate(failover, owner.status):
-            placement, is_settled = progress.peer.placement, self._is_settled(failover)
-            epochs = placement.share(migration.peer, self._states(failover)) if is_settled else ()
-            peer = Holder(problem=placement.problem, join_epochs=epochs)
+            peer = self._joining(failover, migration.peer, progress.peer)
         else:
             peer = Holder()
-        is_late = self._age_ms(failover) >= migrations.PATIENCE * self._env.timing.retry_max_ms
+        is_late = self._is_late(progress)
         facts = migrations.Facts(self._cluster, self._env.name_of, owner, peer, is_late)
         return migrations.next_step(failover, facts)
 
+    def _is_late(self, progress: _Progress) -> bool:
+        limit_ms = moves.PATIENCE * self._env.timing.retry_max_ms
+        return self._env.now_ms - progress.since_ms >= limit_ms
+
+    def _spread(self, failover: Failover, progress: _Progress) -> Failover:
+        holdings, now_ms = places.holdings_by_node(failover), self._env.now_ms
+        progress.holders = {
+            one.ownership: progress.holders.get(one.ownership)
+            or _Progress(None, now_ms, self._new_placement())
+            for one in holdings.values()
+        }
+        found = {
+            node: self._observe(failover, one.ownership, progress.holders[one.ownership])
+            for node, one in holdings.items()
+        }
+        scene, after = self._scene(failover, found), failover
+        for node, one in holdings.items():
+            if (status := found[node].status) and places.is_live(one.ownership):
+                view, storage = (
+                    places.as_seen_by(after, node),
+                    progress.holders[one.ownership].storage,
+                )
+                view = self._starts.after_status(view, status, storage, self._ready_hosts())
+                after = replace(after, failed_starts=view.failed_starts)
+        if failover.failures and self._age_ms(failover) >= FAILURES_EXPIRE_MS:
+            after = rules.without_failures(after)
+        return holders.next_step(after, scene)
+
+    def _observe(self, failover: Failover, holding: Ownership, progress: _Progress) -> Holder:
+        node = holding.owner
+        if holding.join_epochs:
+            return self._holder(places.as_seen_by(failover, node.node), progress)
+        if holding.stage is Stage.RELEASING:
+            return self._releasing(failover, node, progress)
+        if self._detector.is_fenced_or_preempted(node):
+            return Holder(Fate.ENDED)
+        if not holders.is_due_for_arrays(failover, node.node):
+            progress.since_ms = self._env.now_ms
+            return Holder()
+        if self._is_late(progress):
+            return Holder(problem=f"{self._env.name_of(node.node)} has not got the arrays in time")
+        return self._joining(failover, node, progress)
+
+    def _joining(self, failover: Failover, node: Incarnation, progress: _Progress) -> Holder:
+        placement, states = progress.placement, self._states(failover)
+        spread, is_settled = places.is_spread(failover), self._is_settled(failover)
+        epochs = placement.share(node, states, spread=spread) if is_settled else ()
+        return Holder(problem=placement.problem, join_epochs=epochs)
+
+    def _free_mib(self, without: Failover | None = None) -> dict[str, int]:
+        name_of = self._env.name_of
+        memory = {name_of(sender.node): one.memory_mib for sender, one in self._reports.values()}
+        others = (x for x in self._planned.values() if not without or x.key != without.key)
+        return room.free_mib(others, memory, name_of)
+
+    def _scene(self, failover: Failover, found: Mapping[NodeId, Holder]) -> Scene:
+        progress, doubted = self._progress_of(failover), self._doubted(failover)
+        cut_off = {
+            x.owner for x, y in progress.holders.items() if y.storage and y.storage.is_cut_off
+        }
+        ready = {x: node for x, node in self._ready_nodes(failover).items() if node not in cut_off}
+
+        def best_of(names: Collection[str]) -> str:
+            nodes, states = {x: ready[x] for x in names}, self._states(failover)
+            small = room.too_small(failover, self._free_mib(without=failover))
+            return rules.best_node(failover, nodes, states, self._env.sites, small, doubted)
+
+        is_early = self._age_ms(failover) < self._env.timing.evict_ms
+        return Scene(
+            self._cluster,
+            self._env.name_of,
+            ready,
+            self._free_mib(),
+            best_of,
+            doubted,
+            found,
+            awaits_reports=is_early and not all(map(self._report_of, self._detector.candidates())),
+            awaits_agents=self._awaits_nodes(failover),
+            is_late=self._is_late(progress),
+        )
+
     def _holder(self, view: Failover, progress: _Progress) -> Holder:
-        """Return what the writer knows of one of the two nodes that hold the arrays in a live
-        migration: whether it still has the arrays and its storage, and the status of its services.
+        """Return what the writer knows of one of several holders: whether it still has the arrays
+        and its storage, and the status of its services.
 
         `view` is the failover with that node as its owner, and `progress` has the writer's notes on
         it.
@@ -392,9 +484,11 @@ class FailoverReconciler:
             occupied = "; ".join(self._occupied(failover).values())
             problem = occupied or "every candidate is down, drained, or without its agent"
             return replace(failover, problem=rules.clipped(problem))
-        node = placement.place(
-            failover, nodes, states, self._unfit(failover), self._doubted(failover)
-        )
+        # Guests without homes stay together if any node has the memory for that.
+        is_together = not any(one.home for one in failover.places or ())
+        small = room.too_small(failover, self._free_mib()) if is_together else []
+        doubted = [*self._doubted(failover), *small]
+        node = placement.place(failover, nodes, states, self._unfit(failover), doubted)
         if node is None:
             return replace(failover, problem=rules.clipped(placement.problem))
         epochs = tuple(rules.join_epoch_of(state, node) for state in states)
@@ -402,9 +496,10 @@ class FailoverReconciler:
         name = self._env.name_of(node.node)
         failed_move = policy.why_move_failed(self._cluster, failover, name) or ""
         failover = self._starts.after_placement(failover, name, placement, hosts)
-        return replace(
+        owned = replace(
             failover, ownership=ownership, target="", problem="", failed_move=failed_move
         )
+        return holders.with_first_places(owned, self._scene(failover, {}))
 
     def _judge(
         self, failover: Failover, ownership: Ownership, status: ServiceStatus | None
@@ -454,6 +549,10 @@ class FailoverReconciler:
             return replace(failover, target="", moves_cold=False)
         if failover.former_services and (not fault or migrations.moves_live(failover)):
             return failover  # The owner may yet undo the change, which the next owner could not.
+        is_whole = failover.target or not rules.is_candidate(self._cluster, failover, owner)
+        if places.can_spread(failover) and not (failover.moves_cold and is_whole):
+            after = planning.with_next_move(failover, self._scene(failover, {}))
+            return places.with_turn(failover, after)
         ready = self._ready_nodes(failover)
         unfit = {name: why for name, why in self._unfit(failover).items() if name != owner}
         nodes = {name: ready[name] for name in policy.fit_nodes(ready, unfit) if name != owner}
