@@ -108,5 +108,14 @@ def _status_of(
     """A moving guest's status is that of the host on which it lives, if there is one."""
     target = failover.move.target if failover.move and place.is_moving else None
     statuses = (scene.holder(node).status for node in (places.node_of(failover, place), target))
-    found = [one for status in statuses if status for one in status.guests if one.name == name]
+    found = [replace(one, name=name) for status in statuses for one in _about(place, status)]
     return min(found, key=lambda one: not one.is_live, default=None)
+
+
+def _about(place: GuestPlace, status: ServiceStatus | None) -> list[GuestStatus]:
+    """A holder may know the guest by a newer name than the record does."""
+    if status is None:
+        return []
+    listed = zip(status.pool or (), status.facts or (), strict=False)
+    names = [name for name, facts in listed if facts.uuid == place.uuid]
+    return [one for one in status.guests if one.name in names]

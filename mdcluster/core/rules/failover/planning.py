@@ -98,7 +98,9 @@ def _with_guests_move(failover: Failover, source: NodeId, scene: Scene) -> Failo
         move = Move(source, scene.ready[name].node, is_cold=is_cold)
         uuids = [uuid for uuid, one in batches.items() if one == first]
         return moves.begun(failover, move, scene.ready[name], uuids)
-    if _may_get_better(failover, scene):
+    # A host that shuts down must not wait for others that do the same.
+    is_named = any(wish.target for wish in wishes.values())
+    if _may_get_better(failover, scene if is_named else replace(scene, awaits_agents=False)):
         return failover
     refused = {
         x.uuid: _why_not(failover, y.target, scene) for x, y in wishes.items() if places.has_wish(x)
