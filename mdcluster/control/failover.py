@@ -133,11 +133,16 @@ def is_spread(info: FailoverInfo) -> bool:
     return any(x.node not in ("", info.owner) or x.state == "waiting" for x in info.guests)
 
 
+def _holders(info: FailoverInfo) -> tuple[str, ...]:
+    """A daemon of the previous release names only the owner and the peer."""
+    return info.holders or tuple(filter(None, (info.owner, info.peer)))
+
+
 def hosts_of(info: FailoverInfo) -> tuple[str, ...]:
     """Return the owner, and each other node on which a guest has its place."""
     used = {info.owner, *(one.node for one in info.guests)}
     is_split = info.migration == "split"
-    return tuple(one for one in info.holders if one in used or is_split)
+    return tuple(one for one in _holders(info) if one in used or is_split)
 
 
 def listed(names: Sequence[str]) -> str:
@@ -199,7 +204,7 @@ def crash_text(guest: GuestInfo, info: FailoverInfo) -> str:
 
 
 def _guest_event(guest: GuestInfo, event: str, info: FailoverInfo) -> str:
-    where = "" if guest.state == "waiting" else f" on {guest.node or ' or '.join(info.holders)}"
+    where = "" if guest.state == "waiting" else f" on {guest.node or ' or '.join(_holders(info))}"
     text = f"the guest {guest.name} {event}{where}"
     return f"{text}: {guest.detail}" if guest.detail else text
 
@@ -219,7 +224,7 @@ def unwatched_text(info: FailoverInfo) -> str | None:
 def unwatched_hosts(info: FailoverInfo) -> tuple[str, ...]:
     """Return the nodes on which libvirt may not be answering."""
     nodes = {one.node for one in info.guests if one.state in ("unwatched", "ended")}
-    return tuple(one for one in info.holders if one in nodes or "" in nodes)
+    return tuple(one for one in _holders(info) if one in nodes or "" in nodes)
 
 
 def guest_lines(info: FailoverInfo) -> list[str]:
