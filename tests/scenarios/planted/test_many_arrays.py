@@ -8,7 +8,7 @@ from mdcluster.core.liveness.write_grace import WriteGrace, is_steady
 from mdcluster.core.local.read_pinning import ReadPinning
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.writer import auto_re_add, pacer
-from mdcluster.core.writer.commit import catch_up
+from mdcluster.core.writer.commit import catch_up, rounds
 from mdcluster.core.writer.reconciler import Reconciler
 from tests.scenarios import md
 from tests.scenarios.runner import Runner, scenario_path
@@ -93,6 +93,11 @@ BUGS = {
         *(pacer, "COUNTS_FOR_MS", FOREVER_MS),
         "many-arrays-sync-starts",
         "expect saw StartSync r4",
+    ),
+    "queued_starts_time_out": (
+        *(rounds, "OPENS_PER_DEADLINE", 1000),
+        "many-arrays-starts",
+        "expect not saw ClientReply",
     ),
     "re_adds_postponed_without_limit": (
         *(auto_re_add, "_BURST_MAX_MS", FOREVER_MS),

@@ -40,6 +40,9 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import Code, Refusal
 
 TIMER = "round"
+OPENS_PER_DEADLINE = 8
+"""A node works on all its `OPEN` rounds by turns. So for each this many that it has at once, all of
+them get another `prepare_deadline_ms`."""
 
 
 class RoundKind(StrEnum):
@@ -70,6 +73,7 @@ class Round:
     array: ArrayId
     participants: set[Incarnation]
     on_done: OnRoundDone
+    began_ms: int
     deadline_ms: int
     resend_ms: int
     message: Prepare | Probe | None = None
@@ -146,10 +150,18 @@ class Rounds:
     ) -> None:
         """Have nodes open the members. With `scan_only`, nodes that left the array answer too."""
         round_ = self._new_round(RoundKind.OPEN, array, incarnations, done)
+        self._allow_for_queue(incarnations)
         claims = tuple(DeviceClaim(d, "", b"") for d in devices)
         self._send_to_all(
             round_, Prepare(self._term, round_.round_id, array, claims, paths_are_local=scan_only)
         )
+
+    def _allow_for_queue(self, incarnations: set[Incarnation]) -> None:
+        opens = (one for one in self.rounds.values() if one.kind is RoundKind.OPEN)
+        queue = [one for one in opens if incarnations & (one.participants - one.replies.keys())]
+        limit_ms = self._env.timing.prepare_deadline_ms * (1 + len(queue) // OPENS_PER_DEADLINE)
+        for one in queue:
+            one.deadline_ms = max(one.deadline_ms, one.began_ms + limit_ms)
 
     def check_reshape(
         self,
@@ -214,6 +226,7 @@ class Rounds:
             array,
             set(incarnations),
             done,
+            self._env.now_ms,
             self._env.now_ms + deadline_ms,
             wait_ms,
         )
