@@ -12,6 +12,7 @@ from mdcluster.failover.host.directory_watch import DirectoryWatch
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.names import (
     DAEMON_UNIT,
+    EVACUATION_UNIT,
     is_movable_service,
     is_trigger,
     luks_units,
@@ -91,8 +92,23 @@ def has_drop_in(host: Host, unit: str) -> bool:
     return (host.root / f"run/systemd/system/{unit}.d" / _DROP_IN).exists()
 
 
-async def is_shutting_down(commands: Commands) -> bool:
+async def is_stopping(commands: Commands) -> bool:
+    """Return whether the host has been told to reboot or power off."""
     return (await commands.run("systemctl", "is-system-running")).output.strip() == "stopping"
+
+
+async def is_shutting_down(commands: Commands) -> bool:
+    """Return whether a shutdown of the host has reached the failovers' units and guests.
+
+    They keep running until the evacuation has ended (`handlers/failover/evacuation.py`).
+    """
+    if not await is_stopping(commands):
+        return False
+    try:
+        shown = await show(commands, [EVACUATION_UNIT], "ActiveState")
+    except SystemdError:
+        return True
+    return shown[EVACUATION_UNIT]["ActiveState"] not in ("active", "deactivating")
 
 
 def watch_units(root: Path, on_change: Callable[[], None]) -> None:
@@ -185,18 +201,15 @@ class UnitFiles:
     ) -> Iterator[tuple[str, list[str]]]:
         permit = f"AssertPathExists={self._host.permit(spec)}"
         # With Requires=, a restart of the daemon would stop the units.
-        order, asserts = [f"After={DAEMON_UNIT}"], [permit]
+        common_order = [f"After={DAEMON_UNIT}", f"Before={EVACUATION_UNIT}"]
+        order, asserts = [*common_order], [permit]
         for unit in luks_units(spec):
             # `Layers` closes the device. The timeout ends a question for the passphrase.
             yield f"{unit}.d/{_DROP_IN}", [permit, "[Service]", "ExecStop=", "TimeoutStartSec=90"]
         for volume in () if setup.is_embedded else spec.mounts:
             point, what = volume.mount_point, self._host.device(volume.array, setup)
             kind = "bind mount of" if volume.is_bind else "array"
-            lines = [
-                f"Description=mdcluster: {kind} {volume.array}",
-                permit,
-                f"After={DAEMON_UNIT}",
-            ]
+            lines = [f"Description=mdcluster: {kind} {volume.array}", permit, *common_order]
             lines += ["StartLimitIntervalSec=0"]  # The writer limits the tries.
             # By default a local mount comes before the daemon, which would make a cycle.
             lines += ["DefaultDependencies=no", "Conflicts=umount.target"]

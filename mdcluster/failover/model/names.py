@@ -14,6 +14,8 @@ from mdcluster.failover.model.values import TRIGGER_SUFFIXES, are_plain_options
 
 AGENT_UNIT: Final = "mdcluster-failover.service"
 DAEMON_UNIT: Final = "mdclusterd.service"
+EVACUATION_UNIT: Final = "mdcluster-evacuate.service"
+_OWN_UNITS: Final = AGENT_UNIT, DAEMON_UNIT, EVACUATION_UNIT
 _UNIT_TYPES: Final = "service|socket|timer|path|mount|target|automount|swap|device|slice|scope"
 _UNIT_CHARS: Final = r"(?:[\w:.-]|\\x[0-9a-f]{2})"
 _UNIT: Final = re.compile(
@@ -41,7 +43,7 @@ def is_trigger(unit: str) -> bool:
 
 
 def is_movable_service(unit: str) -> bool:
-    return unit.endswith(".service") and unit not in (AGENT_UNIT, DAEMON_UNIT)
+    return unit.endswith(".service") and unit not in _OWN_UNITS
 
 
 def template_of(unit: str) -> str:
@@ -81,7 +83,7 @@ def spec_problems(spec: Spec, setup: HostSetup) -> Iterator[str]:
     for unit in spec.units:
         if not _UNIT.fullmatch(unit) or len(unit) > _UNIT_CHARS_MAX:
             yield f"{unit!r} is not a service, timer, socket or path unit; name those instead"
-        elif unit in (AGENT_UNIT, DAEMON_UNIT):
+        elif unit in _OWN_UNITS:
             yield f"{unit} must run on every node; leave it out"
     for address in filterfalse(_is_host_address, spec.addresses):
         yield f"{address!r} is not a host's address with a prefix; write it as 192.0.2.10/24"

@@ -36,7 +36,7 @@ async def test_a_group_starts_in_order_stops_in_reverse_and_leaves_nothing(rig):
     assert "StartLimitIntervalSec=0" in (units / "srv-data.mount").read_text().split("[Mount]")[0]
     assert (units / "db.service.d/mdcluster-failover.conf").read_text().splitlines()[2:] == [
         *(f"AssertPathExists={permit}", "AssertPathIsMountPoint=/srv/data"),
-        *("After=mdclusterd.service", "After=srv-data.mount"),
+        *("After=mdclusterd.service", "Before=mdcluster-evacuate.service", "After=srv-data.mount"),
     ]
     assert permit.exists()
     rig.order(Action.STOP)
@@ -106,6 +106,19 @@ async def test_a_shutdown_is_no_failure(rig):
     rig.system_state = "stopping"
     rig.set_unit("db.service", "inactive")
     assert await rig.reaches("down") == STOP_STEPS
+    assert rig.mailbox.report().is_leaving
+
+
+async def test_a_shutdown_stops_nothing_until_the_evacuation_has_ended(rig):
+    await rig.up()
+    rig.system_state = "stopping"
+    rig.units["mdcluster-evacuate.service"]["ActiveState"] = "deactivating"
+    rig.set_unit("db.service", "failed")
+    assert await rig.reaches("failed") == []
+    assert not rig.mailbox.report().is_leaving
+    rig.units["mdcluster-evacuate.service"]["ActiveState"] = "inactive"
+    rig.set_unit("db.service", "inactive")
+    await rig.reaches("down")
     assert rig.mailbox.report().is_leaving
 
 
