@@ -100,7 +100,7 @@ async def is_stopping(commands: Commands) -> bool:
 async def is_shutting_down(commands: Commands) -> bool:
     """Return whether a shutdown of the host has reached the failovers' units and guests.
 
-    They keep running until the evacuation has ended (`handlers/failover/evacuation.py`).
+    They keep running until the evacuation of the guests has ended.
     """
     if not await is_stopping(commands):
         return False
