@@ -13,6 +13,7 @@ _MFD_CLOEXEC: Final = 1
 # Every supported architecture has these numbers. glibc has the functions only from 2.36 on.
 _PIDFD_SEND_SIGNAL: Final = 424
 _PIDFD_OPEN: Final = 434
+_PIDFD_GETFD: Final = 438
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
@@ -26,6 +27,10 @@ def _checked(result: int) -> int:
 
 def pidfd_open(pid: int) -> int:
     return _checked(_LIBC.syscall(*map(ctypes.c_long, (_PIDFD_OPEN, pid, 0))))
+
+
+def pidfd_getfd(pidfd: int, fd: int) -> int:
+    return _checked(_LIBC.syscall(*map(ctypes.c_long, (_PIDFD_GETFD, pidfd, fd, 0))))
 
 
 def pidfd_send_signal(pidfd: int, number: int) -> None:

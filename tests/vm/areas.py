@@ -25,7 +25,7 @@ AREAS = {
     "failover": Area(
         "proofs two_guests stay_up policy_leave clock failover blank_slots "
         "failover_faults lost_uplink failover_nfs failover_stacks failover_pause "
-        "failover_layouts failover_changes",
+        "failover_layouts failover_changes shared_volumes",
         "test_proofs.py::test_writer_killed_in_resync[6.12-0]",
     ),
     "fencing": Area(

@@ -174,27 +174,6 @@ touch /etc/mdadm/mdadm.conf
 echo "ARRAY <ignore> UUID=$MD_UUID" >/etc/mdadm/mdadm.conf.d/inner.conf
 mdadm --stop /dev/md1??; mdadm --assemble /dev/md/inner --uuid=$MD_UUID /dev/vg/lv; udevadm settle
 """
-UNDER_THE_LOCK = """
-import asyncio, pathlib, subprocess, time
-from mdcluster.failover.host.commands import Commands
-from mdcluster.failover.host.lvm_locks import VolumeGroupLocks
-from mdcluster.failover.host.stack import Devices
-from mdcluster.failover.parts.layers import VolumeGroup
-
-root, locks = pathlib.Path("/"), VolumeGroupLocks()
-commands = Commands(root / "tmp", "test")
-assert asyncio.run(locks.take(commands.run, root, "vg"))
-subprocess.run(["lvs", "vg"], check=True)
-asyncio.run(VolumeGroup(commands, Devices(root, ["md_data"]), "vg", is_locked=True).activate())
-change = subprocess.Popen(["lvextend", "-L+4M", "vg/lv"])
-while f"-> FLOCK  ADVISORY  WRITE {change.pid} " not in open("/proc/locks").read():
-    assert change.poll() is None
-    time.sleep(0.05)
-# A failover's stop ends the processes that have its arrays open.
-assert pathlib.Path("/dev/md_data") in [x.resolve() for x in root.glob(f"proc/{change.pid}/fd/*")]
-locks.keep_only(())
-assert change.wait() == 0
-"""
 
 
 def test_lvm_and_mdadm_leave_a_guests_disk_alone(lab):
@@ -222,5 +201,3 @@ def test_lvm_and_mdadm_leave_a_guests_disk_alone(lab):
     assert shell(node, DANGERS).strip() == "[]"
 
     shell(node, "vgchange -an vg")
-    node.run(["python", "-c", UNDER_THE_LOCK], timeout_s=TIMEOUT_S)
-    shell(node, "test -e /dev/vg/lv; vgchange -an vg")

@@ -32,7 +32,7 @@ from mdcluster.failover.guests.sealing import (
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.host.lvm_locks import groups_of
 from mdcluster.failover.host.stack import Devices
-from mdcluster.failover.parts.layers import VolumeGroup, devices_of
+from mdcluster.failover.parts.layers import VolumeGroup, closed_layers, devices_of
 from mdcluster.failover.parts.part import PartError
 from mdcluster.host.files import Sync, read_bounded, replace_file
 from mdcluster.host.mounts import mounts_of
@@ -127,7 +127,7 @@ class SealingKeys:
         progress, host = self._keeper.progress, self._host
         spec = progress.job.spec
         devices = devices_of(host, progress.setup, spec)
-        if closed := [one for one in spec.layers if one not in devices.open_layers()]:
+        if closed := closed_layers(host, devices, spec):
             raise PartError(f"the {closed[0]} is not active")
         encrypted = [device for device in devices.above() if devices.is_encrypted(device)]
         names = {name for x in encrypted for name in (devices.path(x), f"/dev/{x}")}

@@ -4,6 +4,7 @@ import os
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 
 from mdcluster.failover.host.batches import Batches
@@ -41,12 +42,15 @@ class Host:
     reset_later: Callable[[], None]
     # Checks repeat, so those that hang would use up asyncio's few threads, which a stop needs.
     check_threads: Workers = field(default_factory=Workers)
-    lvm_locks: VolumeGroupLocks = field(default_factory=VolumeGroupLocks)
     prober: Prober = field(default_factory=Prober)
     unit_queries: Batches[dict[str, str]] = field(default_factory=Batches)
     # A hung network driver blocks every call about addresses and links, which must not delay
     # a pause. With only one thread, the removal of an address never overtakes its addition.
     network_thread: Executor = field(default_factory=lambda: ThreadPoolExecutor(1))
+
+    @cached_property
+    def lvm_locks(self) -> VolumeGroupLocks:
+        return VolumeGroupLocks(self.root, self.mailbox)
 
     def lease_left_ms(self) -> int:
         return self.mailbox.lease_ms() - self.now_ms()

@@ -16,6 +16,8 @@ from mdcluster.host.blockdev import partitions_and_holders, read_attribute
 from mdcluster.host.mounts import Mount, mounts_of
 
 _NOTED_MAX: Final = 3
+GUARD_UUID_PREFIX: Final = "MDCLUSTER-VOLUME-"
+"""The mark of the devices that protect the volumes of another host's guests."""
 
 
 class Devices:
@@ -61,6 +63,19 @@ class Devices:
         if uuid.startswith("LVM-") and (group := re.match(r"(?:[^-]|--)+", name)):
             return Layer(LayerKind.LVM, group[0].replace("--", "-"))
         return None
+
+    def mapped_names(self) -> set[str]:
+        """Return all names in /dev/mapper, also those of devices outside the arrays."""
+        return {self.name(device.name) for device in self._block.glob("dm-*")}
+
+    def is_guard(self, device: str) -> bool:
+        return read_attribute(self._block / device, "dm/uuid").startswith(GUARD_UUID_PREFIX)
+
+    def directly_below(self, device: str) -> list[str]:
+        return [slave.name for slave in self._block.glob(f"{device}/slaves/*")]
+
+    def size_path(self, device: str) -> Path:
+        return self._block / device / "size"
 
     def is_encrypted(self, device: str) -> bool:
         """Return whether all of the device's data passes through LUKS."""
@@ -129,7 +144,8 @@ class Devices:
         """Yield the reasons why another host could not set up this device."""
         directory, path = self._block / device, self.path(device)
         is_integrity = read_attribute(directory, "dm/uuid").startswith("CRYPT-SUBDEV")
-        if not (self.layer(device) or is_integrity or read_attribute(directory, "partition")):
+        is_known = self.layer(device) or is_integrity or self.is_guard(device)
+        if not (is_known or read_attribute(directory, "partition")):
             yield f"{path} is neither a logical volume nor a LUKS device; remove it"
         for other in self.outside(device):
             cure = "name its array with --with-array, or move the data off it"

@@ -5,22 +5,28 @@
   nor needs an entry in the host's devices file.
 * The stop only removes mappings. `vgchange` and `cryptsetup` would first read their metadata,
   which hangs or fails once the storage is gone.
+* A holder other than the owner starts with no volume. `volumes.py` maps those of its guests.
 """
 
-from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+import asyncio
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
 
 from mdcluster.core.model.failover import Layer, LayerKind
 from mdcluster.failover.host.causes import why_unit_failed
 from mdcluster.failover.host.cgroups import Cgroups
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
-from mdcluster.failover.host.lvm_locks import shared_groups
+from mdcluster.failover.host.lvm_locks import groups_of, is_steward
 from mdcluster.failover.host.lvm_settings import LvmAdmission, volume_list
 from mdcluster.failover.host.stack import Devices
 from mdcluster.failover.model.names import luks_unit_name, luks_units
-from mdcluster.failover.model.records import MAPPER, HostSetup, Spec
+from mdcluster.failover.model.records import MAPPER, Assignment, HostSetup, Spec
 from mdcluster.failover.parts.part import PartError, ServicePart
+from mdcluster.failover.parts.volume_guards import VolumeGuards, mapped_name
+
+LOCK_RETRY_S: Final = 0.5
+_PLAIN_TYPES: Final = ("linear", "striped")
 
 
 def devices_of(host: Host, setup: HostSetup, spec: Spec) -> Devices:
@@ -46,6 +52,53 @@ def name_clashes(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
     for clash in sorted(clashes):
         cure = "rename one of them, or name that disk's array with --with-array"
         yield f"this host also has {clash} on another disk; {cure}"
+
+
+def closed_layers(host: Host, devices: Devices, spec: Spec) -> list[Layer]:
+    """A volume group that other hosts have too may be without an active volume here."""
+    is_open = devices.open_layers().__contains__
+    return [
+        one
+        for one in spec.layers
+        if not (is_open(one) or (one.kind is LayerKind.LVM and host.lvm_locks.holds(one.name)))
+    ]
+
+
+class LogicalVolume(NamedTuple):
+    """One volume, as the group's metadata has it."""
+
+    name: str  # in brackets if it is an inner part of another volume
+    uuid: str  # without hyphens, as in the device's UUID
+    attributes: str  # the first three of `lv_attr`; the others describe the device
+    size_sectors: int
+    segments: tuple[tuple[str, str], ...]  # the type and the extents of each
+
+    @property
+    def is_inner(self) -> bool:
+        return self.name.startswith("[")
+
+    @property
+    def is_in_place(self) -> bool:
+        """Whether its data lies directly on its extents, as that of a snapshot's origin does."""
+        is_simple = all(kind in _PLAIN_TYPES for kind, _ in self.segments)
+        return is_simple and not self.attributes[2].isupper()
+
+    @property
+    def peculiarity(self) -> str | None:
+        """Why only one host may have the volume, or None if it is plain linear or striped.
+
+        All other kinds keep state in the kernel.
+        """
+        kinds = [kind for kind, _ in self.segments if kind not in _PLAIN_TYPES]
+        if kinds:
+            return f"is of the type {kinds[0]}"
+        if self.attributes.startswith(("o", "O")):
+            return "has a snapshot"
+        if self.attributes.startswith(("s", "S")):
+            return "is a snapshot"
+        if self.attributes[2].isupper():
+            return "is being moved by pvmove"
+        return None if self.attributes.startswith("-") else "is not plain linear or striped"
 
 
 class GroupReport(NamedTuple):
@@ -114,6 +167,29 @@ class VolumeGroup:
             if not attributes.startswith("-") or kind not in ("linear", "striped")
         ]
 
+    async def volumes(self) -> list[LogicalVolume]:
+        columns = "lv_name,lv_uuid,lv_attr,lv_size,segtype,seg_pe_ranges"
+        found = dict[str, LogicalVolume]()
+        for name, uuid, attributes, size, kind, extents in await self._rows(
+            "lvs", columns, "--all", "--units=s", "--nosuffix", "--sort=lv_name,seg_start"
+        ):
+            earlier = found[uuid].segments if uuid in found else ()
+            segments = (*earlier, (kind, extents))
+            found[uuid] = LogicalVolume(
+                name, uuid.replace("-", ""), attributes[:3], int(size), segments
+            )
+        return [*found.values()]
+
+    async def metadata_devices(self) -> list[str]:
+        rows = await self._rows("vgs", "pv_name,pv_mda_used_count")
+        return [path for path, areas in rows if areas != "0" and path.startswith("/")]
+
+    async def _rows(self, verb: str, columns: str, *options: str) -> list[list[str]]:
+        plain = "--readonly", "--reportformat=basic", "--noheadings", "--separator=|"
+        output = await self._lvm(verb, *plain, f"--options={columns}", *options)
+        rows = (line.strip().split("|") for line in output.splitlines())
+        return [row for row in rows if len(row) == columns.count(",") + 1]
+
     async def activate(self) -> None:
         await self._activate()
         if Layer(LayerKind.LVM, self._name) in self._devices.open_layers():
@@ -123,15 +199,23 @@ class VolumeGroup:
             cause = f"LVM's activation filter has skipped the volume group {self._name}"
             raise PartError(f"{cause}; {allowed.cure(self._name)}")
 
-    async def activate_skipped(self, volume: str) -> None:
-        """Activate a volume that `vgchange` has left out, as it does every thin snapshot."""
-        mapped = "-".join(one.replace("-", "--") for one in (self._name, volume))
-        if mapped in map(self._devices.name, self._devices.above()):
-            return
-        options = [self._read_only] if self._devices.are_read_only else []
-        await self._lvm(
-            "lvchange", *options, "--activate=y", "--ignoreactivationskip", volume=volume
-        )
+    async def activate_skipped(self, *volumes: str) -> None:
+        """Activate those of the volumes that are inactive, even if `vgchange` would leave them
+        out, as it does every thin snapshot."""
+        active = {*map(self._devices.name, self._devices.above())}
+        inactive = [one for one in volumes if mapped_name(self._name, one) not in active]
+        await self._change(inactive, "--activate=y", "--ignoreactivationskip")
+
+    async def refresh(self, volumes: Collection[str]) -> None:
+        await self._change(volumes, "--refresh")
+
+    async def deactivate(self, volumes: Collection[str]) -> None:
+        await self._change(volumes, "--activate=n", "--yes")
+
+    async def _change(self, volumes: Collection[str], *options: str) -> None:
+        read_only = [self._read_only] if self._devices.are_read_only else []
+        if volumes:
+            await self._lvm("lvchange", *read_only, *options, volumes=sorted(volumes))
 
     @property
     def _read_only(self) -> str:
@@ -146,13 +230,16 @@ class VolumeGroup:
             await self._lvm("vgchange", "--setautoactivation=n")
         await self._lvm("vgchange", "--activate=y")
 
-    async def _lvm(self, verb: str, *options: str, volume: str = "") -> str:
+    async def _lvm(self, verb: str, *options: str, volumes: Sequence[str] = ()) -> str:
         devices, own = self._devices, Layer(LayerKind.LVM, self._name)
-        below = (one for one in (*devices.arrays, *devices.above()) if devices.layer(one) != own)
-        only = f"--devices={','.join(map(devices.path, below))}"
-        name = f"{self._name}/{volume}" if volume else self._name
-        done = await self._commands.run("lvm", verb, only, *self._locking, *options, name)
+        others = (x for x in devices.above() if devices.layer(x) != own and not devices.is_guard(x))
+        only = f"--devices={','.join(map(devices.path, (*devices.arrays, *others)))}"
+        names = [f"{self._name}/{volume}" for volume in volumes] or [self._name]
+        # A refresh that is killed halfway leaves the volume suspended, and its guest unkillable.
+        run = self._commands.run_to_end if "--refresh" in options else self._commands.run
+        done = await run("lvm", verb, only, *self._locking, *options, *names)
         if done.code:
+            name = names[0] if len(names) == 1 else self._name
             raise PartError(f"{verb} has failed for {name}: {done.logged_summary(verb)}")
         return done.output
 
@@ -185,12 +272,25 @@ class Layers(ServicePart):
             self.step = ""
         await self.is_up()
 
-    async def _activate(self, group: str) -> None:
-        host = self._host
-        if group in shared_groups(host.mailbox.plan().jobs):
-            await host.lvm_locks.take(self._commands.run, host.root, group)
-        is_locked = host.lvm_locks.holds(group)
-        await VolumeGroup(self._commands, self._devices, group, is_locked=is_locked).activate()
+    async def _activate(self, name: str) -> None:
+        locks, assignment = self._host.lvm_locks, self._assignment
+        # The owner's lock ends once `volumes.py` has protected the volumes of other hosts' guests.
+        if not assignment.may_change or (assignment.share and assignment.share.foreign):
+            while not await locks.lock(  # noqa: ASYNC110
+                self._commands.run, name, self._devices, self._spec, assignment
+            ):
+                await asyncio.sleep(LOCK_RETRY_S)
+        group = VolumeGroup(self._commands, self._devices, name, is_locked=locks.holds(name))
+        if is_steward(assignment):
+            await group.activate()
+        elif self._spec.layers[-1] != Layer(LayerKind.LVM, name):  # One may lie on any volume.
+            plain = [x.name for x in await group.volumes() if not (x.peculiarity or x.is_inner)]
+            await group.activate_skipped(*plain)
+
+    @property
+    def _assignment(self) -> Assignment:
+        jobs = (job for job in self._host.mailbox.plan().jobs if job.spec.name == self._spec.name)
+        return next((job.assignment for job in jobs), Assignment())
 
     async def _unlock(self, layer: Layer) -> None:
         unit = luks_unit_name(layer.name)
@@ -204,11 +304,8 @@ class Layers(ServicePart):
             raise PartError(f"cannot open the {layer}; {cure}")
 
     async def is_up(self) -> bool:
-        layers, paths = (
-            self._devices.open_layers(),
-            {*map(self._devices.path, self._devices.above())},
-        )
-        missing = [f"the {layer}" for layer in self._spec.layers if layer not in layers]
+        paths = {*map(self._devices.path, self._devices.above())}
+        missing = [f"the {x}" for x in closed_layers(self._host, self._devices, self._spec)]
         missing += [x.array for x in self._spec.volumes if x.is_mapped and x.array not in paths]
         if missing:
             raise PartError(f"{missing[0]} is not active; see lsblk")
@@ -218,6 +315,8 @@ class Layers(ServicePart):
         # Without the permit, no further unit starts. One that has begun could still open a device.
         self._unlockers.kill()
         unlocking = self._unlockers.pids()
+        for group in groups_of(self._spec) if self._spec.runs_guests else ():
+            await VolumeGuards(self._commands, self._devices, group).clear()
         for device in self._devices.above():
             if name := self._devices.name(device):
                 # udev may itself be waiting for the storage.

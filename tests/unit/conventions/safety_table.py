@@ -246,7 +246,7 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "failover/guests/sending:GuestMigration._resume": Harmless("The guest stays paused."),
     "failover/host/commands:CommandOutcome.logged_summary": Harmless(
         "The caller handles the failure."),
-    "failover/host/lvm_locks:VolumeGroupLocks.take": Prevented("The migration waits for the lock."),
+    "failover/host/lvm_locks:VolumeGroupLocks.lock": Prevented("The move waits for the lock."),
     "failover/host/nfs:lock_warnings": Overridden(
         "Clients would lose their locks in a move.",
         "unit/handlers/test_failover_overrides.py::test_a_finding_needs_the_name_of_the_array",
@@ -260,6 +260,10 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "failover/parts/users:OtherUsers.stop": Harmless(
         "The unmount and the detachment flush first.", count=2),
     "failover/parts/users:unmount_in_other_namespaces": Harmless("The unmount flushes first."),
+    "failover/parts/volumes:Volumes.watch": Prevented(
+        "A move fails, and a group stays locked until its volumes are guarded."),
+    "failover/parts/volumes:_Group._cut_off": Fault(
+        "A volume was removed or converted past its guard. Its guest writes nowhere else."),
     "fence/agent/monitor:AgentMonitor._check_node": Prevented(
         "An agent that calls a running node off confirms no fence of it."),
     "fence/build:host_fencing_problems": Harmless("An agent that cannot run confirms nothing."),

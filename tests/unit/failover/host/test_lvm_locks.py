@@ -1,18 +1,27 @@
-"""LVM's lock of a volume group during a live migration, on a fake host."""
+"""LVM's lock of a volume group, with a real keeper. flock(1) stands in for LVM."""
 
+import asyncio
 import fcntl
-from types import SimpleNamespace
+import signal
+import subprocess
 
 import pytest
 
-from mdcluster.core.model.failover import Action, Duty, ServiceState
-from mdcluster.failover.agent.agent import Agent
-from mdcluster.failover.guests.duties import Duties
-from mdcluster.failover.model.records import Assignment, Job, Plan, Progress, Report
+from mdcluster.core.model.failover import Action, Duty
+from mdcluster.core.model.places import Share
+from mdcluster.failover.host.lvm_locks import VolumeGroupLocks
+from mdcluster.failover.host.stack import Devices
+from mdcluster.failover.model.records import Assignment, Job, Plan
+from mdcluster.failover.parts.layers import Layers
 from tests.support.mapper_host import SETUP, SPEC, MapperHost
 
 LOCK = "run/own/V_my-vg"
-RECEIVING = Job("g", 1, Action.RUN, SPEC, assignment=Assignment(1, Duty.RECEIVE))
+HOLDER = Assignment(1, Duty.SHARE, share=Share("b"))
+MOVING_OWNER = Assignment(2, Duty.SHARE, share=Share("a", is_owner=True))
+
+
+def jobs(assignment):
+    return (Job("g", 1, Action.RUN, SPEC, assignment=assignment),)
 
 
 @pytest.fixture
@@ -20,9 +29,18 @@ def host(tmp_path):
     made = MapperHost(tmp_path)
     made.lvm_answers["global/locking_dir"] = '  locking_dir="/run/own"\n'
     made.write(LOCK, "")
-    made.mailbox.write(Plan(SETUP, jobs=(RECEIVING,)))
+    made.write(f"{LOCK}:aux", "")
+    made.mailbox.write(Plan(SETUP, jobs=jobs(HOLDER)))
     yield made
-    made.host.lvm_locks.keep_only(())
+    locks = made.host.lvm_locks
+    locks.follow(())
+    for keeper in locks._dismissed:
+        keeper.wait()
+
+
+async def lock(host, assignment=HOLDER):
+    devices = Devices(host.root, ["md_data"])
+    return await host.host.lvm_locks.lock(host.run, "my-vg", devices, SPEC, assignment)
 
 
 def lvm_gets(host, kind):
@@ -34,40 +52,75 @@ def lvm_gets(host, kind):
     return True
 
 
-async def test_a_host_is_ready_for_a_migration_only_once_lvm_has_finished(host):
-    keeper = SimpleNamespace(progress=Progress(RECEIVING, SETUP))
-    keeper.record = lambda **x: setattr(keeper, "progress", keeper.progress._replace(**x))
-    duties = Duties(host.host, host, keeper, (None, None))
+def change(host):
+    return subprocess.Popen(
+        ["env", "--default-signal=INT", "flock", host.root / LOCK, "true"],
+        stderr=subprocess.PIPE,
+        text=True,
+    )
+
+
+async def test_the_group_is_locked_only_once_lvm_has_finished(host):
     with (host.root / LOCK).open() as lvextend:
         fcntl.flock(lvextend, fcntl.LOCK_EX)
-        await duties.carry_out(RECEIVING.assignment)
-        assert keeper.progress.duty.turn == 0
-    await duties.carry_out(RECEIVING.assignment)
-    assert keeper.progress.duty.turn == 1
+        assert not await lock(host)
+    assert await lock(host)
     assert lvm_gets(host, fcntl.LOCK_SH) and not lvm_gets(host, fcntl.LOCK_EX)
 
 
-async def test_the_target_activates_the_group_under_its_own_lock(host):
+async def test_the_target_of_a_move_without_a_share_activates_the_group_under_its_own_lock(host):
+    host.mailbox.write(Plan(SETUP, jobs=jobs(Assignment(1, Duty.RECEIVE))))
     await host.layers.start()
     assert not lvm_gets(host, fcntl.LOCK_EX)
-    assert all("--nolocking" in step for step in host.steps if step.startswith("vg"))
+    steps = [step for step in host.steps if step.startswith("vg")]
+    assert steps and all("--nolocking" in step for step in steps)
+
+    host.host.lvm_locks.follow(jobs(Assignment(2, Duty.ALONE)))
+    with change(host) as command:
+        assert command.wait() == 0
 
 
-@pytest.mark.parametrize(
-    ("duty", "state", "is_kept"),
-    [
-        (Duty.SHARE, ServiceState.UP, True),
-        (Duty.ALONE, ServiceState.UP, False),
-        (Duty.SHARE, ServiceState.DOWN, False),  # The plan keeps the job of a host that has left.
-    ],
-)
-async def test_the_lock_ends_with_the_migration(host, duty, state, is_kept):
-    assert await host.host.lvm_locks.take(host.run, host.root, "my-vg")
-    job, setup = (
-        RECEIVING._replace(assignment=Assignment(2, duty)),
-        SETUP._replace(has_systemd=False),
-    )
-    host.mailbox.write(Plan(setup, jobs=(job,)))
-    host.mailbox.write(Report(runs=(Progress(job, setup, state=state),)))
-    Agent(host.host)._tick()
-    assert lvm_gets(host, fcntl.LOCK_EX) is not is_kept
+async def test_a_holder_starts_without_any_volume(host):
+    await Layers(host.host, host, SETUP, SPEC._replace(volumes=SPEC.volumes[:1])).start()
+    assert not lvm_gets(host, fcntl.LOCK_EX)
+    assert not [step for step in host.steps if step.startswith(("vg", "lv"))]
+
+
+async def test_a_change_on_another_host_than_the_owner_is_refused_even_without_the_agent(host):
+    assert await lock(host)
+    host.host.lvm_locks._close("my-vg")
+    with change(host) as command:
+        message = command.communicate()[1]
+    assert command.returncode == -signal.SIGINT
+    assert "only b may change the volume group my-vg" in message
+    assert "mdcadm --failover-move data a --owner-only" in message
+    assert VolumeGroupLocks(host.root, host.mailbox).holds("my-vg")
+
+
+async def test_a_change_on_the_owner_waits_until_the_role_has_gone(host):
+    assert await lock(host, MOVING_OWNER)
+    with change(host) as command:
+        assert "until the move of data has ended" in command.stderr.readline()
+        host.host.lvm_locks.follow(jobs(HOLDER))
+        assert "only b may" in command.communicate()[1]
+
+
+async def test_a_killed_keeper_is_replaced_without_a_gap(host):
+    assert await lock(host)
+    keeper = host.host.lvm_locks._locks["my-vg"].keeper
+    keeper.kill()
+    keeper.wait()
+    host.host.lvm_locks.follow(jobs(HOLDER))
+    assert not lvm_gets(host, fcntl.LOCK_EX)
+    assert await lock(host)
+    with change(host) as command:
+        assert "only b may" in command.communicate()[1]
+
+
+async def test_the_lock_ends_when_the_host_has_given_up_the_arrays(host):
+    assert await lock(host)
+    host.write("sys/block/md_data/size", "0")
+    while host.host.lvm_locks.holds("my-vg"):
+        host.host.lvm_locks.follow(jobs(HOLDER))  # The plan keeps the job of a host that has left.
+        await asyncio.sleep(0.01)
+    assert lvm_gets(host, fcntl.LOCK_EX)
