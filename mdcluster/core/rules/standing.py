@@ -1,7 +1,7 @@
 """Which side continues when the nodes lose each other, and the witness has the deciding vote.
 
 A side that could serve never loses against one that could not (`fitness.py`). The link, the site
-and the ownership decide only between sides that are equally fit.
+and the number of restarts decide only between sides that are equally fit.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -14,10 +14,12 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules.cluster.votes import is_host_quorum
 from mdcluster.core.rules.failover.fitness import (
     Condition,
     Fitness,
     fitness,
+    loads,
     owner_name,
     reaches_copy,
 )
@@ -42,6 +44,7 @@ class Standing(NamedTuple):
     can_store: bool  # its writer could record a fence, and whatever follows from it
     has_carrier: bool
     site: SiteRank
+    load: int  # the guests, and the failovers without any, that would not have to restart
     failovers: int  # those that it owns
 
 
@@ -54,6 +57,7 @@ class Party:
     site: SiteRank
     has_carrier: bool
     condition: Condition
+    backers: frozenset[str] = frozenset()  # its further nodes, whose condition is not known
 
 
 def site_ranks(specs: Collection[NodeSpec], states: Iterable[ArrayState]) -> dict[str, SiteRank]:
@@ -68,6 +72,22 @@ def site_ranks(specs: Collection[NodeSpec], states: Iterable[ArrayState]) -> dic
 def may_yield(cluster: ClusterState, hosts_heard: int) -> bool:
     """Return whether a writer may give way. It stays if it hears more than half of the hosts."""
     return 2 * hosts_heard <= sum(voter.node is not None for voter in cluster.voters)
+
+
+def backers(cluster: ClusterState, heard: Collection[str]) -> frozenset[str]:
+    """Return the nodes that must be on a bidder's side, if the writer's side has those in `heard`.
+
+    A bid does not list them. But a node bids only if the witness would complete its quorum, so it
+    has the vote of each other node without which that is impossible.
+    """
+    names = {x.node: x.name for x in cluster.voters if x.node and x.name not in heard}
+    if not is_host_quorum(cluster, names, names, with_witness=True):
+        return frozenset()
+    return frozenset(
+        name
+        for node, name in names.items()
+        if not is_host_quorum(cluster, names.keys() - {node}, names, with_witness=True)
+    )
 
 
 def surveyed_arrays(
@@ -90,7 +110,7 @@ def surveyed_arrays(
 def may_try_to_win(cluster: ClusterState, node: str, condition: Condition) -> bool:
     """A node whose journal trial has failed will probably fail to store its vote. It is worth an
     election only if it has services to save."""
-    return condition.can_store or any(owner_name(cluster, x) == node for x in cluster.failovers)
+    return condition.can_store or any(node in loads(cluster, x) for x in cluster.failovers)
 
 
 def may_bid(
@@ -107,7 +127,7 @@ def standing(cluster: ClusterState, surveyed: Collection[ArrayState], party: Par
         x: replace(one, unreached=party.condition.unreached) for x, one in party.mates.items()
     }
     conditions[party.writer] = party.condition
-    best = []
+    best, nodes = [], party.backers.union(conditions)
     for failover in cluster.failovers:
         states = [state for state in surveyed if state.uuid in failover.arrays]
         best.append(max(fitness(cluster, failover, states, *pair) for pair in conditions.items()))
@@ -118,7 +138,6 @@ def standing(cluster: ClusterState, surveyed: Collection[ArrayState], party: Par
         can_store=party.condition.can_store,
         has_carrier=party.has_carrier,
         site=party.site,
-        failovers=sum(
-            owner_name(cluster, failover) in conditions for failover in cluster.failovers
-        ),
+        load=sum(n for x in cluster.failovers for on, n in loads(cluster, x).items() if on in nodes),
+        failovers=sum(owner_name(cluster, failover) in nodes for failover in cluster.failovers),
     )

@@ -32,6 +32,7 @@ from mdcluster.core.rules.standing import (
     Party,
     SiteRank,
     Standing,
+    backers,
     may_bid,
     may_try_to_win,
     may_yield,
@@ -179,9 +180,10 @@ class TieBreak:
             side = {env.name_of(one.node): reported(one) for one in others}
         ranks = site_ranks(env.config.node_specs, self._states().values())
         told = Condition(bid.is_ready, frozenset(bid.doubtful), frozenset(bid.unreached))
+        behind = backers(cluster, {env.name, *side})
         parties = (
             Party(env.name, side, ranks.get(env.name, SiteRank.ORDINARY), self._has_carrier, own),
-            Party(name, {}, ranks.get(name, SiteRank.ORDINARY), bid.has_carrier, told),
+            Party(name, {}, ranks.get(name, SiteRank.ORDINARY), bid.has_carrier, told, behind),
         )
         return [standing(cluster, surveyed, party) for party in parties]
 
@@ -196,7 +198,7 @@ def _advantage(theirs: Standing, ours: Standing) -> str:
     if theirs.has_carrier != ours.has_carrier:
         return "still has a network link"
     if theirs.site is ours.site:
-        return "runs more failovers"
+        return "runs more guests and failovers"
     if ours.site is SiteRank.LACKS_DATA:
         return "is at a site with a full copy"
     return "is at the preferred site"

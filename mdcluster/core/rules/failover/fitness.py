@@ -1,6 +1,6 @@
 """Whether a node could serve a failover. Ties, placements and the forecast all use this rule.
 
-The answer has two sources. The committed state says who owns a failover, who may take it, and where
+The answer has two sources. The committed state says who runs a failover, who may take it, and where
 its start has failed. The node's `Condition` adds what only that node can know.
 """
 
@@ -13,7 +13,9 @@ from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import Failover, Mode, Stage
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules.failover.guests import guests_off
 from mdcluster.core.rules.failover.lifecycle import is_candidate
+from mdcluster.core.rules.failover.places import node_of, places_by_name
 from mdcluster.core.rules.geometry import survives_without
 
 
@@ -39,22 +41,38 @@ def owner_name(cluster: ClusterState, failover: Failover) -> str:
     return voter.name if voter else ""
 
 
+def loads(cluster: ClusterState, failover: Failover) -> dict[str, int]:
+    """Return how much would have to restart without each node that serves the failover, by name.
+
+    Each guest counts unless it is off. A failover whose guests have no places counts once.
+    """
+    if not (owner := owner_name(cluster, failover)):
+        return {}
+    if failover.places is None:
+        return {owner: 1}
+    found, off = {owner: 0}, guests_off(failover)
+    for name, place in places_by_name(failover).items():
+        node = node_of(failover, place)
+        if node and name not in off and (voter := cluster.voter(node)):
+            found[voter.name] = found.get(voter.name, 0) + 1
+    return found
+
+
 def doubtful_failovers(
     cluster: ClusterState, node: str, checks: Checks, unfit: Collection[ArrayId]
 ) -> frozenset[ArrayId]:
     """Return the failovers that a node would not serve if it lost contact with all others.
 
-    `unfit` has those whose clients it cannot reach. An owner needs neither a start nor a fence.
+    `unfit` has those whose clients it cannot reach. A node needs neither a start nor a fence for
+    what it runs already.
     """
-    return frozenset(
-        failover.key
-        for failover in cluster.failovers
-        if failover.key in unfit
-        or (
-            (owner := owner_name(cluster, failover)) != node
-            and (failover.key in checks.failing or owner in checks.unfenceable)
-        )
-    )
+
+    def is_doubtful(failover: Failover) -> bool:
+        if (hosts := loads(cluster, failover).keys()) == {node}:
+            return False
+        return failover.key in checks.failing or not (hosts - {node}).isdisjoint(checks.unfenceable)
+
+    return frozenset(x.key for x in cluster.failovers if x.key in unfit or is_doubtful(x))
 
 
 def reaches_copy(state: ArrayState, unreached: Collection[DeviceId]) -> bool:
@@ -76,15 +94,14 @@ def fitness(
     node: str,
     condition: Condition,
 ) -> Fitness:
-    """`states` are the failover's arrays. An owner keeps its failover even if it is drained."""
+    """`states` are the failover's arrays. A holder keeps its share even if it is drained."""
     may_take = (
         failover.mode is Mode.AUTOMATIC
         and condition.is_ready
         and is_candidate(cluster, failover, node)
     )
-    may_keep = (
-        failover.mode in (Mode.AUTOMATIC, Mode.SUSPENDED) and owner_name(cluster, failover) == node
-    )
+    is_wanted = failover.mode in (Mode.AUTOMATIC, Mode.SUSPENDED)
+    may_keep = is_wanted and node in loads(cluster, failover)
     has_storage = all(reaches_copy(state, condition.unreached) for state in states)
     if not (has_storage and (may_take or may_keep)):
         return Fitness.UNABLE

@@ -21,6 +21,7 @@ from mdcluster.core.rules.standing import (
     Party,
     SiteRank,
     Standing,
+    backers,
     may_bid,
     may_yield,
     site_ranks,
@@ -373,16 +374,16 @@ def _yields(index: Index, term: Term, bidders: Mapping[str, Side], failed: Set[D
     def condition_of(node: str, side: Side) -> Condition:
         return condition_in_tie(cluster, node, index.facts[node], index.checks[node], side.lost)
 
-    def standing_of(node: str, side: Side, nodes: Set[str]) -> Standing:
+    def standing_of(node: str, side: Side, nodes: Set[str], behind: Set[str]) -> Standing:
         is_told = cluster.supports(Feature.FITNESS_IN_TIES)
         condition = condition_of(node, side) if is_told else Condition()
         mates = {name: index.reported(name) for name in nodes - {node}}
         party = Party(node, mates, ranks.get(node, SiteRank.ORDINARY), side.has_carrier, condition)
-        return standing(cluster, surveyed, party)
+        return standing(cluster, surveyed, replace(party, backers=frozenset(behind)))
 
-    ours = standing_of(term.writer, term.side, term.side.nodes)
+    ours = standing_of(term.writer, term.side, term.side.nodes, set())
     return any(
-        standing_of(node, side, {node}) > ours
+        standing_of(node, side, {node}, backers(cluster, term.side.nodes)) > ours
         for node, side in bidders.items()
         if may_bid(cluster, index.surveyed, condition_of(node, side).unreached)
     )
