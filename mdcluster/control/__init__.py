@@ -13,7 +13,8 @@ __all__ = [
     "DaemonSilentError", "Diagnostics", "DiagnosticsArgs", "DryRunData", "EraseArgs", "EventLine",
     "EventsArgs", "ExclusiveArgs", "FailedFenceInfo", "FailedStartInfo",
     "FailoverArgs", "FailoverInfo", "FailoverMoveArgs",
-    "FailureInfo", "Finding", "ForecastStatus", "GrowArgs", "GuestInfo", "Health",
+    "FailureInfo", "Finding", "ForecastStatus", "GrowArgs", "GuestInfo", "GuestOutcomeInfo",
+    "Health",
     "HistoryArgs", "HistoryData",
     "HistoryEntry", "LayerInfo", "LinkInfo", "LossRow", "ManageArgs", "ManageResult", "MappedInfo",
     "MdstatArray", "MdstatData", "MemberArgs", "MemberCounters", "MemberInfo", "MemberIoData",
@@ -60,7 +61,14 @@ if TYPE_CHECKING:
         ServiceFailure,
         VolumeInfo,
     )
-    from mdcluster.control.forecast import ForecastStatus, LossRow, Note, OutcomeInfo, WhatIfData
+    from mdcluster.control.forecast import (
+        ForecastStatus,
+        GuestOutcomeInfo,
+        LossRow,
+        Note,
+        OutcomeInfo,
+        WhatIfData,
+    )
     from mdcluster.control.history import *
     from mdcluster.control.member_io import *
     from mdcluster.control.protocol import *

@@ -24,15 +24,22 @@ class ForecastStatus(NamedTuple):
     maintenance: tuple[WaitInfo, ...] = ()  # the shortfalls that do not lower health
 
 
+class GuestOutcomeInfo(NamedTuple):
+    name: str
+    fate: str  # stays, restarts or no_room
+    node: str
+
+
 class OutcomeInfo(NamedTuple):
     verdict: str  # continues, pauses, moves, unknown or stops
     time_ms: int = 0
-    nodes: tuple[str, ...] = ()  # the successor, or the side of a cut that goes on
+    nodes: tuple[str, ...] = ()  # the successors, or the side of a cut that goes on
     site: str = ""  # the site of the side that goes on, after the loss of a link between sites
     copies: int = 0  # the in-sync copies that are left
     lost_copies: int = 0
     is_worst_case: bool = False  # the election of another writer would end better
     note: int = 0  # the number of its note in `WhatIfData.notes`, from 1; 0 means none
+    guests: tuple[GuestOutcomeInfo, ...] = ()  # all that run now, if any of them loses its host
 
 
 class LossRow(NamedTuple):

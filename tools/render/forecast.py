@@ -1,9 +1,10 @@
 """Text output of `mdcadm --what-if`."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
-from mdcluster.control.forecast import OutcomeInfo, WhatIfData, first_few
+from mdcluster.control.failover import guests_named, listed
+from mdcluster.control.forecast import GuestOutcomeInfo, OutcomeInfo, WhatIfData, first_few
 from mdcluster.core.rules.forecast.outcomes import LossKind
 from mdcluster.tools.layout import message_lines, wrap
 from mdcluster.tools.output import one_line
@@ -29,6 +30,8 @@ def what_if_text(data: WhatIfData, width: int = 0) -> str:
         widths = [max(map(len, column)) for column in block]
         rows = (map(str.ljust, row, widths, strict=True) for row in zip(*block, strict=True))
         lines += [*(_GAP.join(row).rstrip() for row in rows), ""]
+    if restarts := [*_guest_lines(data)]:
+        lines += [*(x for text in restarts for x in wrap(one_line(text), width, "", "    ")), ""]
     for number, note in enumerate(data.notes, start=1):
         prefix = f"({number}) "
         indent = " " * len(prefix)
@@ -45,6 +48,31 @@ def what_if_text(data: WhatIfData, width: int = 0) -> str:
     if any(cell.time_ms for cell in cells):
         lines.append("The times leave out the start of the services.")
     return "\n".join(lines).rstrip("\n") + "\n"
+
+
+def _guest_lines(data: WhatIfData) -> Iterator[str]:
+    """The losses of networks repeat those of hosts and sites, so only JSON has their guests."""
+    for row in (one for one in data.rows if one.kind in (LossKind.HOST, LossKind.SITE)):
+        for arrays, cell in zip(data.columns, row.outcomes, strict=True):
+            if cell and cell.guests:
+                yield f"Without {row.label}, in {arrays[0]}: {_guests_text(cell.guests)}."
+
+
+def _guests_text(guests: Sequence[GuestOutcomeInfo]) -> str:
+    def clause(names: list[str], singular: str, plural: str, *, is_brief: bool = False) -> str:
+        subject = guests_named(names) if is_brief else listed(names)
+        return f"{subject} {plural if names[1:] else singular}" if names else ""
+
+    by_node: dict[str, list[str]] = {}
+    for guest in (one for one in guests if one.fate == "restarts"):
+        by_node.setdefault(guest.node, []).append(guest.name)
+    homeless, staying = ([x.name for x in guests if x.fate == y] for y in ("no_room", "stays"))
+    clauses = (
+        *(f"{clause(names, 'restarts', 'restart')} on {node}" for node, names in by_node.items()),
+        clause(homeless, "has no room", "have no room"),
+        clause(staying, "keeps running", "keep running", is_brief=True),
+    )
+    return "; ".join(filter(None, clauses))
 
 
 def _blocks(labels: list[str], columns: list[list[str]], width: int) -> Iterator[list[list[str]]]:
@@ -69,7 +97,10 @@ def _cell(outcome: OutcomeInfo | None) -> str:
     time, nodes = f"{max(round(outcome.time_ms / 1000), 1)} s", first_few(outcome.nodes)
     parts = [{"stops": "STOPS", "pauses": f"pauses {time}"}.get(outcome.verdict, outcome.verdict)]
     if outcome.verdict == "moves":
-        parts = [f"moves to {nodes} in {time}"]
+        is_partial = any(one.fate == "stays" for one in outcome.guests)
+        parts = [f"{'some guests move' if is_partial else 'moves'} to {nodes} in {time}"]
+    elif any(one.fate != "no_room" for one in outcome.guests):
+        parts = ["some guests STOP"]
     elif nodes:
         goes = "goes" if outcome.site or len(outcome.nodes) == 1 else "go"
         parts = [f"{outcome.site or nodes} {goes} on" + (f" in {time}" if outcome.time_ms else "")]

@@ -13,6 +13,7 @@ class Checks:
     can_start: bool = True  # it can start arrays
     failing: tuple[ArrayId, ...] = ()  # the failovers whose start would fail
     unfenceable: tuple[str, ...] = ()  # the nodes that it could not fence while they are running
+    cramped: tuple[ArrayId, ...] = ()  # the failovers whose guests would not fit after a tie
 
     def expects_failure(self, failover: ArrayId) -> bool:
         return failover in self.failing or not (self.can_store and self.can_start)

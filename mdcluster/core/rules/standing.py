@@ -138,6 +138,8 @@ def standing(cluster: ClusterState, surveyed: Collection[ArrayState], party: Par
         can_store=party.condition.can_store,
         has_carrier=party.has_carrier,
         site=party.site,
-        load=sum(n for x in cluster.failovers for on, n in loads(cluster, x).items() if on in nodes),
+        load=sum(
+            n for x in cluster.failovers for on, n in loads(cluster, x).items() if on in nodes
+        ),
         failovers=sum(owner_name(cluster, failover) in nodes for failover in cluster.failovers),
     )

@@ -16,8 +16,10 @@ from typing import Final
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.failover import Failover, Services, Unfitness
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
+from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.guests import guest_names, guests_off
 from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
 from mdcluster.errors import MdclusterError
@@ -82,15 +84,21 @@ class Inspector:
     def subject(self) -> object:
         """Return a value that changes whenever the guests need to be checked again."""
         pools = self._pools
-        return [(pools.version(x.key), x.guests, pools.problems(x)) for x in pools.failovers()]
+        return [
+            (pools.version(x.key), x.guests, x.places is None, self._own(x), pools.problems(x))
+            for x in pools.failovers()
+        ]
+
+    def _own(self, failover: Failover) -> tuple[str, ...]:
+        return places.guests_on(failover, self._node.env.me.node)
 
     async def start_problems(self) -> tuple[Unfitness, ...]:
-        """Return, for each failover that this host could take over, the first problem that would
-        keep a guest from starting here properly. Failovers without such a problem are left out."""
-        failovers = [one for one in self._pools.failovers() if not self._pools.owns(one)]
-        found = zip(
-            failovers, await asyncio.gather(*map(self._group_problems, failovers)), strict=True
-        )
+        """Return, for each failover of which this host could take over guests, the first problem
+        that would keep one from starting here properly, if there is any."""
+        pools = self._pools
+        failovers = [x for x in pools.failovers() if places.is_spread(x) or not pools.owns(x)]
+        checked = (self._group_problems(one, without=self._own(one)) for one in failovers)
+        found = zip(failovers, await asyncio.gather(*checked), strict=True)
         fatal = (
             (failover, [x.text for x in some if isinstance(x, Blocker)]) for failover, some in found
         )
@@ -121,14 +129,19 @@ class Inspector:
         except OSError as error:
             return [f"cannot read {error.filename}: {error.strerror}"]
 
-    async def _group_problems(self, failover: Failover) -> list[Problem]:
+    async def _group_problems(
+        self, failover: Failover, without: Collection[str] = ()
+    ) -> list[Problem]:
         services, host = failover.config.services, self._host_of(failover)
-        domains, off = self._stored(failover.key), guests_off(failover)
+        domains = [one for one in self._stored(failover.key) if one.name not in without]
+        off = guests_off(failover)
+        # The forecast compares the memory of guests that have places with that of all survivors.
+        check = partial(self._problems, services, host=host, takes_all=failover.places is None)
         try:
-            found = await self._problems(services, [x for x in domains if x.name not in off], host)
+            found = await check([x for x in domains if x.name not in off])
             # A guest that is off, such as a template, keeps no takeover from working.
             if others := [x for x in domains if x.name in off]:
-                found += [Hazard(x.text) for x in await self._problems(services, others, host)]
+                found += [Hazard(x.text) for x in await check(others)]
         except MdclusterError as error:
             found = [Blocker(str(error))]
         found += map(Hazard, self._pools.hazards(failover))
@@ -179,12 +192,12 @@ class Inspector:
         return [one.domain for one in self._pools.definitions(key) if not one.is_stub]
 
     async def _problems(
-        self, services: Services, domains: list[Domain], host: str
+        self, services: Services, domains: list[Domain], host: str, *, takes_all: bool
     ) -> list[Problem]:
+        """`takes_all` says that this host alone must have the memory for the guests of `host`."""
         key, spec, files = services.volumes[0].array, self._spec_of(services), self._files
         failover = failover_of(self._node.stable_state.cluster, key)
-        is_host = host == self._node.env.me.node
-        is_holder = is_host or bool(failover and self._pools.holds(failover))
+        is_holder = host == self._node.env.me.node or bool(failover and self._pools.holds(failover))
         names, failovers = self.array_names, self._node.stable_state.cluster.failovers
         others = [self._spec_of(one.config.services) for one in failovers if one.key != key]
 
@@ -194,7 +207,7 @@ class Inspector:
                 for other in others:
                     yield from checks.straddling_problems(files, domain, spec, other, names)
                 yield from checks.file_problems(files, domain, spec, names)
-                if is_host and find_qemu(files, domain.name):
+                if is_holder and find_qemu(files, domain.name):
                     live = files.live_domain(domain.name)
                     yield from checks.storage_problems(live or domain, spec, files, names)
 
@@ -203,7 +216,8 @@ class Inspector:
         found += [
             Blocker(x) async for x in checks.libvirt_problems(virsh, domains, self._validator)
         ]
-        wanted = self._with_neighbours(key, domains, host)
+        # The writer does not count huge pages, so it may send all guests that use them to one host.
+        wanted = [x for x in self._with_neighbours(key, domains, host) if takes_all or x.huge_kib]
         if lack := await self._in_thread(key, partial(memory.shortfall, files, wanted)):
             cure = "add memory, or make guests smaller"
             found.append(Blocker(f"the guests would not fit: {lack}; {cure}"))
@@ -245,8 +259,11 @@ class Inspector:
         domains, off = [*domains], set[str]()
         for failover in self._pools.failovers():
             off.update(guests_off(failover))
-            if failover.key != key and self._host_of(failover) == host:
-                domains += self._stored(failover.key)
+            stored = self._stored(failover.key) if failover.key != key else []
+            if places.is_spread(failover):
+                domains += [x for x in stored if x.name in places.guests_on(failover, NodeId(host))]
+            elif self._host_of(failover) == host:
+                domains += stored
         return [one for one in domains if one.name not in off]
 
     async def _run(self, key: str, *argv: str) -> CommandOutcome:
@@ -342,8 +359,11 @@ class Inspector:
             *map(parse_domain, draft.definitions),
         ]
         newest = [*{one.uuid: one for one in domains if one.name not in off}.values()]
-        found = _texts(await self._problems(draft.services, newest, draft.source))
-        return [*found, *await self._shutdown_problems()]
+        has_places = self._node.stable_state.cluster.supports(Feature.GUEST_AREA)
+        may_spread = has_places and not places.obstacle(draft.services)
+        takes_all = not may_spread or len(draft.candidates) <= 2
+        found = await self._problems(draft.services, newest, draft.source, takes_all=takes_all)
+        return [*_texts(found), *await self._shutdown_problems()]
 
 
 def _texts(problems: Iterable[Problem]) -> list[str]:

@@ -102,7 +102,7 @@ def _end_of_trouble(guest: GuestInfo, info: FailoverInfo) -> str:
         return _libvirt_answers(info)
     is_live = guest.state in (GuestState.IO_ERROR, GuestSubstate.PAUSED, GuestSubstate.ASLEEP)
     if guest.state == "waiting":
-        return f"a candidate has room for its {guest.memory_mib} MiB, and can start it"
+        return "a candidate is ready to take it"
     if is_held(guest, info) and not is_live:
         return "the migration has ended, since it does not start until then"
     if guest.state in _VIRSH_CURES:

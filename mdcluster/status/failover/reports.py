@@ -29,7 +29,7 @@ from mdcluster.core.model.failover import Failover, Mode, Phase, Stage
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.failover.lifecycle import failover_of
-from mdcluster.core.rules.failover.migration import obstacle
+from mdcluster.core.rules.failover.places import obstacle
 from mdcluster.core.view import NodeView
 from mdcluster.status import remembered
 from mdcluster.status.failover.guests import (
@@ -249,16 +249,22 @@ def _whereabouts(info: FailoverInfo) -> object:
     )
 
 
+def _progress(was: FailoverInfo, now: FailoverInfo) -> Iterator[str]:
+    if _whereabouts(was) != _whereabouts(now):
+        yield summary(now)
+    elif now.failed_move not in ("", was.failed_move) and not now.problem:
+        yield f"a move has failed: {now.failed_move}"
+    elif now.step not in ("", was.step):
+        yield now.step
+
+
 def _differences(was: FailoverInfo | None, now: FailoverInfo) -> Iterator[str]:
     if was is None:
         yield "set up"
     else:
         if was.mode != now.mode:
             yield f"mode: {was.mode} -> {now.mode}"
-        if _whereabouts(was) != _whereabouts(now):
-            yield summary(now)
-        elif now.step not in ("", was.step):
-            yield now.step
+        yield from _progress(was, now)
         if now.problem not in ("", was.problem):
             yield now.problem
         if now.failed_change not in ("", was.failed_change):

@@ -8,7 +8,7 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules.failover.fitness import owner_name
+from mdcluster.core.rules.failover.fitness import loads
 from mdcluster.core.rules.forecast.facts import Situation
 from mdcluster.core.rules.forecast.forecast import forecast
 from mdcluster.core.rules.forecast.outcomes import (
@@ -59,7 +59,7 @@ def assess(situation: Situation, words: Words) -> Risks | None:
 def _owners_without_program(situation: Situation, words: Words) -> Iterator[WaitInfo]:
     """The forecast judges only the standbys, but an owner without its program may run nothing."""
     for one in missing_programs(situation.cluster, situation.facts):
-        if one.node == owner_name(situation.cluster, one.failover):
+        if one.node in loads(situation.cluster, one.failover):
             name = words.array(one.failover.key)
             text = f"{one.node} has {name}, but may not run its services: {one.detail}"
             ends = "you restore that setting, and move the failover or stop and resume it"

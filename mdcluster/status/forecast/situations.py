@@ -12,6 +12,7 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import ArrayId, DeviceId, Incarnation
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.rules.cluster.witness_votes import target_votes
+from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.lifecycle import change_failover
 from mdcluster.core.rules.forecast.facts import NodeFacts, Situation
 from mdcluster.core.timing import Timing
@@ -103,14 +104,28 @@ def with_only(situation: Situation, arrays: Collection[ArrayId]) -> Situation:
 
 
 def with_owner(situation: Situation, failover: model.Failover, name: str) -> Situation:
-    """Return the situation once the failover runs on that voter."""
+    """Return the situation once that voter has taken the place of the failover's owner. The other
+    holders keep their guests, unless the failover has a target."""
     cluster, voter = situation.cluster, situation.cluster.voter_named(name)
     assert voter and voter.node
     owner = Incarnation(voter.node, "")
     ownership = model.Ownership(owner, (1,) * len(failover.arrays), model.Stage.RUNNING)
     failovers = {one.key: one for one in cluster.failovers}
-    failovers[failover.key] = replace(failover, ownership=ownership, target="", migration=None)
-    moved = {x: replace(situation.arrays[x], running=(owner,)) for x in failover.arrays}
+    kept = {
+        one.ownership.owner.node: one
+        for one in failover.holdings
+        if not failover.target and one.ownership.owner.node != owner.node
+    }
+    after = replace(failover, ownership=ownership, holdings=(*kept.values(),))
+    after = places.with_places(
+        replace(after, target="", migration=None, move=None),
+        lambda x: replace(
+            places.without_wish(x), node=x.node if x.node in kept else None, is_moving=False
+        ),
+    )
+    failovers[failover.key] = after
+    running = owner, *(one.ownership.owner for one in kept.values())
+    moved = {x: replace(situation.arrays[x], running=running) for x in failover.arrays}
     cluster = replace(cluster, failovers=tuple(failovers.values()))
     return replace(situation, cluster=cluster, arrays={**situation.arrays, **moved})
 

@@ -3,7 +3,7 @@
 from collections.abc import Hashable, Iterator
 from typing import NamedTuple
 
-from mdcluster.control.forecast import LossRow, Note, OutcomeInfo, WhatIfData
+from mdcluster.control.forecast import GuestOutcomeInfo, LossRow, Note, OutcomeInfo, WhatIfData
 from mdcluster.core.model.cures import cures_of
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.rules.forecast import copies
@@ -104,7 +104,9 @@ class _Folder:
 
     def _cell(self, loss: Loss, array: ArrayId, outcome: Outcome) -> OutcomeInfo:
         note = self._notes[self._words.key(outcome.cause)] if outcome.cause else 0
-        cell = OutcomeInfo(outcome.verdict.name.lower(), is_worst_case=outcome.is_worst_case)
+        guests = tuple(GuestOutcomeInfo(x.name, x.fate.value, x.node) for x in outcome.guests)
+        verdict = outcome.verdict.name.lower()
+        cell = OutcomeInfo(verdict, is_worst_case=outcome.is_worst_case, guests=guests)
         if not outcome.survives:
             return cell._replace(note=note)
         names_side = loss.kind is LossKind.SITE_LINK or (

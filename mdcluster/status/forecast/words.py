@@ -133,6 +133,8 @@ class Words:
         verb, rest = ("stop", "") if finding.stops else ("lose", " a copy needlessly")
         if finding.cause.obstacle is Obstacle.UNRECORDED and not finding.stops:
             verb, rest = "move", " only in part"
+        elif finding.cause.obstacle is Obstacle.NO_ROOM:
+            verb, rest = "lose", " guests"
         ending = "s" if len(finding.arrays) == 1 else ""
         return f"{if_any_fails(self.losses(finding.losses))}, {arrays} {verb}{ending}{rest}"
 
@@ -252,6 +254,10 @@ def _explain(cause: OutcomeCause, array: str) -> tuple[str, str]:
         Obstacle.NO_CANDIDATE: ("the failover has no candidate that would be left", widen),
         Obstacle.NOT_A_VOTER: (f"the candidate {nodes} was renamed or removed", widen),
         Obstacle.UNFIT: (f"{nodes} could not run the services: {cause.detail}", fixed),
+        Obstacle.NO_ROOM: (
+            f"no host would have the memory for {cause.detail}",
+            "you add memory or a candidate, or make guests smaller",
+        ),
         Obstacle.DRAINED: (f"{nodes} {'are' if cause.nodes[1:] else 'is'} drained", undrain),
         Obstacle.SUSPENDED: ("the failover is suspended", resume),
     }

@@ -8,7 +8,8 @@ from mdcluster.core.rules.forecast.outcomes import LossKind, Obstacle, Verdict
 from tests.sim.forecasts.defects import KINDS
 from tests.sim.forecasts.trial import ANY, run_trial
 
-UNREACHED_OBSTACLES = (Obstacle.NOT_A_VOTER, Obstacle.OLD_FACTS)  # unit tests have these
+# Unit tests have these.
+UNREACHED_OBSTACLES = (Obstacle.NOT_A_VOTER, Obstacle.OLD_FACTS, Obstacle.NO_ROOM)
 RIGHT_STOPS_MIN = 0.95
 TOLERANCE, TOLERANCE_MS = 0.2, 2000
 WRONG_SURVIVAL, WRONG_STOP, WRONG_TIME = "wrong survivals", "wrong stops", "wrong times"

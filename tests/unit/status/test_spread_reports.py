@@ -25,7 +25,7 @@ SPREAD = model.Failover(
     model.FailoverConfig(model.Services((model.Volume(DATA.uuid),), libvirt=True)),
     ownership=RUNS[0],
     pool=("web", "db", "mail"),
-    places=(GuestPlace("1"), GuestPlace("2", B, memory_mib=512), GuestPlace("3", C)),
+    places=(GuestPlace("1"), GuestPlace("2", B), GuestPlace("3", C)),
     holdings=tuple(map(model.Holding, RUNS[1:])),
 )
 
@@ -114,9 +114,9 @@ def test_the_cure_of_a_guest_names_its_own_host():
     assert "virsh start db" in wait.ends and "n1" in wait.ends
 
 
-def test_a_guest_without_a_host_is_down_and_says_what_it_needs():
+def test_a_guest_without_a_host_is_down_if_that_lasts():
     assert guest_lines(info(STRANDED))[-1] == "on no node: db (waits for a host)"
-    assert health(STRANDED) == "degraded" and "512 MiB" in waits(STRANDED)[0].ends
+    assert health(STRANDED) == "degraded"
     down = ("GuestDown", "the guest db waits for a host; see mdcadm --why")
     assert alerts((STRANDED, ()), (STRANDED, ()), step_ms=11_000) == [down]
 
@@ -150,3 +150,8 @@ def test_the_owners_end_is_no_outage_of_the_other_hosts_guests():
     assert summary(info(lost)) == "running on n1 and n2, stopping on n0 (n0 was lost)"
     assert [x.state for x in info(lost).guests] == ["stopping", "running", "running"]
     assert [x.cause for x in waits(lost)] == ["moving"]
+
+
+def test_the_history_has_a_move_that_never_began():
+    refused = replace(SPREAD, failed_move="n2 lacks the memory")
+    assert history(SPREAD, refused) == "a move has failed: n2 lacks the memory"

@@ -70,7 +70,8 @@ def doubtful_failovers(
     def is_doubtful(failover: Failover) -> bool:
         if (hosts := loads(cluster, failover).keys()) == {node}:
             return False
-        return failover.key in checks.failing or not (hosts - {node}).isdisjoint(checks.unfenceable)
+        can_start = failover.key not in (*checks.failing, *checks.cramped)
+        return not can_start or not (hosts - {node}).isdisjoint(checks.unfenceable)
 
     return frozenset(x.key for x in cluster.failovers if x.key in unfit or is_doubtful(x))
 

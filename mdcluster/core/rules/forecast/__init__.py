@@ -2,12 +2,13 @@
 
 The input is a `Situation` (`facts.py`), which `index.py` turns into look-up tables. The output is
 an `Outcome` for each loss and array (`outcomes.py`). Start with `forecast.py`, which combines the
-answers to four questions:
+answers to five questions:
 
 1. Which nodes keep a quorum, and which of them is the writer? (`quorum.py`)
 2. Can that writer fence the lost nodes? (`fences.py`)
 3. Can a survivor use a copy of all the data? (`copies.py`)
 4. Which node takes over a failover? (`successor.py`)
+5. Where do the lost hosts' guests restart? (`restarts.py`)
 
 `cables.py` models a pulled cable, and `queues.py` the delay when a loss hits many arrays.
 `conditions.py` translates a node's facts for the fitness rule. `promise.py` compares the forecast

@@ -11,6 +11,7 @@ from mdcluster.core.model.checks import Checks
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules.failover import room
 from mdcluster.core.rules.failover.fitness import Condition, doubtful_failovers
 from mdcluster.core.rules.forecast.facts import FenceDefect, FenceMethod, Flaw, NodeFacts, Provider
 
@@ -50,7 +51,16 @@ def checks_of(
         if all(any(x.target in ("", voter.name) for x in method.defects) for method in methods)
     )
     can_store, can_start = not facts.journal_problem, not facts.driver_problem
-    return Checks(can_store, can_start, tuple(sorted(failing)), tuple(unfenceable))
+    return Checks(
+        can_store, can_start, tuple(sorted(failing)), tuple(unfenceable), _cramped(cluster, facts)
+    )
+
+
+def _cramped(cluster: ClusterState, facts: NodeFacts) -> tuple[ArrayId, ...]:
+    """Only the winner of a tie between two hosts must have the memory for all guests alone."""
+    if len(cluster.voters) > 2 or not facts.memory_mib:
+        return ()
+    return tuple(x.key for x in cluster.failovers if room.too_small(x, {"": facts.memory_mib}))
 
 
 def condition_in_tie(

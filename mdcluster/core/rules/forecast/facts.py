@@ -91,6 +91,7 @@ class NodeFacts:
     on_cable: tuple[ArrayId, ...] = ()  # the failovers whose address depends on the same cable
     differences: tuple[Difference, ...] = ()  # of the failovers that the node runs
     has_programs: bool | None = None  # it has a `start_program`; None if its daemon does not say
+    memory_mib: int = 0  # what it has for the guests of all failovers; 0 if unknown
 
 
 @dataclass(frozen=True, slots=True)

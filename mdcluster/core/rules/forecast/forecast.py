@@ -2,7 +2,8 @@
 
 The guarantee is that a forecast of survival is right, as long as the facts are. An array survives
 only with a quorum (`quorum.py`), every fence that its writes wait for (`fences.py`), a usable copy
-(`copies.py`) and, if its owner is lost, a fit successor (`successor.py`).
+(`copies.py`) and, if its owner is lost, a fit successor (`successor.py`). Each guest of a lost host
+also needs a fit survivor with enough memory (`restarts.py`).
 
 * If several nodes could be elected, the worst of their outcomes counts.
 * A survivor without fresh facts is taken to be flawless. A stop then remains a stop, and any other
@@ -13,13 +14,14 @@ the services, and the time in which a transport reports an error.
 """
 
 from collections import Counter
-from collections.abc import Hashable, Iterable
+from collections.abc import Callable, Collection, Hashable, Iterable
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.ids import ArrayId, DeviceId
+from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.core.rules.forecast import cables, copies, queues, quorum
 from mdcluster.core.rules.forecast.facts import Situation, difference_of
@@ -27,6 +29,7 @@ from mdcluster.core.rules.forecast.fences import Fences, released_ms
 from mdcluster.core.rules.forecast.index import Index
 from mdcluster.core.rules.forecast.outcomes import (
     Forecast,
+    GuestFate,
     Loss,
     LossKind,
     Obstacle,
@@ -34,7 +37,13 @@ from mdcluster.core.rules.forecast.outcomes import (
     OutcomeCause,
     Verdict,
 )
-from mdcluster.core.rules.forecast.successor import Succession, Takeover, obstacle_by_hand
+from mdcluster.core.rules.forecast.restarts import Pools, Restarts
+from mdcluster.core.rules.forecast.successor import (
+    Succession,
+    Takeover,
+    obstacle_by_hand,
+    unfitness,
+)
 
 
 def losses(situation: Situation) -> list[Loss]:
@@ -220,20 +229,34 @@ class _Future:
         self._term = term
         self._fences = Fences(index, loss, term)
         self._stranded = _stranded_owners(index, term.side)
+        self._pools = Pools(index, term.side.nodes)
         self._loses_quorum = not quorum.outlasts(index, loss, term.side, self._stranded.keys())
 
     def outcomes(self, states: list[ArrayState]) -> list[Outcome] | OutcomeCause:
-        outcomes = self._before_other_takeovers(states)
+        failover, users = self._index.failovers.get(states[0].uuid), states[0].running
+        if failover and not self._term.side.nodes.issuperset(map(self._index.name_of, users)):
+            outcomes = self._of_failovers[failover.key]
+        else:
+            outcomes = self._before_other_takeovers(states)
         if isinstance(outcomes, OutcomeCause) or outcomes[0].verdict is not Verdict.MOVES:
             return outcomes
         queue_ms = queues.takeovers_ms(self._arrays_by_successor[outcomes[0].nodes[0]])
         return [replace(one, time_ms=one.time_ms + queue_ms) for one in outcomes]
 
     @cached_property
+    def _of_failovers(self) -> dict[ArrayId, list[Outcome] | OutcomeCause]:
+        """Each failover is predicted once, since its guests take memory from the later ones."""
+        index = self._index
+        return {
+            key: self._before_other_takeovers([index.in_use[array] for array in failover.arrays])
+            for key, failover in index.failovers.items()
+            if key == failover.key
+        }
+
+    @cached_property
     def _arrays_by_successor(self) -> Counter[str]:
-        index, counts = self._index, Counter[str]()
-        for arrays in {failover.arrays for failover in index.failovers.values()}:
-            outcomes = self._before_other_takeovers([index.in_use[array] for array in arrays])
+        counts = Counter[str]()
+        for outcomes in self._of_failovers.values():
             if not isinstance(outcomes, OutcomeCause):
                 counts.update(one.nodes[0] for one in outcomes if one.verdict is Verdict.MOVES)
         return counts
@@ -254,7 +277,7 @@ class _Future:
         staying, silent = sorted(users & side.nodes), sorted(users - side.nodes)
         failover = index.failovers.get(states[0].uuid)
         # The guests of a lost holder start again as they do after the loss of an only owner.
-        if not staying or (silent and failover and failover.migration):
+        if not staying or (silent and failover and self._loses_all_holders(failover)):
             return self._take_over(states, silent, lost)
         if cause := next(filter(None, map(self._stranded.get, staying)), None):
             return cause
@@ -264,7 +287,97 @@ class _Future:
         if cause := next((x.cause for x in outcomes if not x.survives), None):
             return cause
         slowest = max(outcomes, key=lambda one: one.time_ms)
-        return [replace(x, verdict=slowest.verdict, time_ms=slowest.time_ms) for x in outcomes]
+        outcomes = [replace(x, verdict=slowest.verdict, time_ms=slowest.time_ms) for x in outcomes]
+        if failover and (gone := self._lost_hosts(failover)):
+            return self._restart(failover, states, gone, outcomes)
+        return outcomes
+
+    def _loses_all_holders(self, failover: model.Failover) -> bool:
+        if not failover.holdings:
+            return failover.migration is not None
+        runs = (one.ownership for one in places.holdings_by_node(failover).values())
+        live = (self._index.name_of(x.owner) for x in runs if places.is_live(x) and x.join_epochs)
+        return self._term.side.nodes.isdisjoint(live)
+
+    def _lost_hosts(self, failover: model.Failover) -> list[str]:
+        """Return the lost holders of a spread failover that are its owner or have guests."""
+        needed = (
+            self._index.name_of(one.ownership.owner)
+            for node, one in places.holdings_by_node(failover).items()
+            if node == places.owner_node(failover) or places.guests_on(failover, node)
+        )
+        return [x for x in needed if failover.holdings and x not in self._term.side.nodes]
+
+    def _restart(
+        self,
+        failover: model.Failover,
+        states: list[ArrayState],
+        gone: list[str],
+        going_on: list[Outcome],
+    ) -> list[Outcome] | OutcomeCause:
+        """Return the outcomes if the holders in `gone` are lost, while the arrays' outcomes on the
+        other holders are `going_on`."""
+        if failover.mode is not model.Mode.AUTOMATIC:
+            return OutcomeCause(Obstacle.SUSPENDED)
+        if self._term.stall:
+            return self._term.stall
+        if isinstance(start_ms := self._released_ms(gone), OutcomeCause):
+            return start_ms
+        side = self._term.side
+        # The other holders have failed the lost members by then.
+        failed = side.lost.union(*(x.cause.devices for x in going_on if x.cause))
+        succession = Succession(self._index, failover, side, failed)
+        restarts = self._placed(
+            partial(self._pools.with_holders_left, failover), succession, states
+        )
+        if not restarts.hosts:
+            return going_on
+        moves = (_moved(x, succession.takeover(restarts.hosts[0]), start_ms) for x in states)
+        outcomes = [
+            replace(new, time_ms=max(new.time_ms, old.time_ms), cause=old.cause or new.cause)
+            for old, new in zip(going_on, moves, strict=True)
+        ]
+        return self._with_guests(outcomes, failover, restarts)
+
+    def _placed(
+        self,
+        place: Callable[[Collection[str]], Restarts],
+        succession: Succession,
+        states: list[ArrayState],
+        owner: str = "",
+    ) -> Restarts:
+        """Call `place`, each time without the nodes so far that could not activate the arrays."""
+        index, barred = self._index, set[str]()
+        admitted = {owner, *(index.name_of(one) for one in states[0].running)}
+        while True:
+            restarts = place(barred)
+            new = [x for x in restarts.hosts if x in self._term.side.nodes and x not in admitted]
+            admitted.update(new)
+            if not (refusing := [name for name in new if succession.admit(name)]):
+                self._pools.keep(restarts)
+                return restarts
+            barred.update(refusing)
+
+    def _with_guests(
+        self, outcomes: list[Outcome], failover: model.Failover, restarts: Restarts
+    ) -> list[Outcome] | OutcomeCause:
+        if names := [one.name for one in restarts.guests if one.fate is GuestFate.NO_ROOM]:
+            cause = OutcomeCause(Obstacle.NO_ROOM, detail=", ".join(names))
+            return [replace(_stop(cause), guests=restarts.guests)] * len(outcomes)
+        causes = (unfitness(self._index, failover, name) for name in restarts.hosts)
+        if unfit := next(filter(None, causes), None):
+            return unfit
+        nodes = tuple(dict.fromkeys((*outcomes[0].nodes, *restarts.hosts)))
+        return [replace(one, nodes=nodes, guests=restarts.guests) for one in outcomes]
+
+    def _released_ms(self, nodes: list[str]) -> int | OutcomeCause:
+        """Return when the services of all these lost nodes may start elsewhere."""
+        fenced_ms = 0
+        for fence in map(self._fences.of, nodes):
+            if fence.fenced_ms is None:
+                return fence.cause
+            fenced_ms = max(fenced_ms, fence.fenced_ms)
+        return released_ms(self._index.situation.timing, self._term.elected_ms, fenced_ms)
 
     def _why_not_served(self, state: ArrayState, staying: list[str]) -> OutcomeCause | None:
         """Return why the array's applications would stop although the nodes in `staying` still have
@@ -359,35 +472,41 @@ class _Future:
         failover = replace(
             failover, cause=model.Cause.HOST_LOST, former_owner=owners[0], failed_move=""
         )
-        takeover = Succession(index, failover, term.side, failed).among(term.side.nodes)
+        succession = Succession(index, failover, term.side, failed, self._pools.too_small(failover))
+        takeover = succession.among(term.side.nodes)
         if isinstance(takeover, OutcomeCause):
             return takeover
-        if fence.fenced_ms is None:
-            return fence.cause
+        if isinstance(start_ms := self._released_ms(owners), OutcomeCause):
+            return start_ms
+        place = partial(self._pools.with_new_owner, failover, takeover.node)
+        restarts = self._placed(place, succession, states, takeover.node)
+        takeover = succession.takeover(takeover.node)
         if failed - lost:
             costs = (copies.unreachable(index, term.writer, state, lost) for state in states)
             takeover = replace(takeover, costs=(*filter(None, costs), *takeover.costs))
-        start_ms = released_ms(index.situation.timing, term.elected_ms, fence.fenced_ms)
-        outcomes = [_moved(state, takeover, start_ms) for state in states]
-        return _as_recorded(index.situation, failover, owners[0], outcomes)
+        moves = [_moved(state, takeover, start_ms) for state in states]
+        outcomes = _as_recorded(index.situation, failover, owners[0], moves)
+        if isinstance(outcomes, OutcomeCause):
+            return outcomes
+        return self._with_guests(outcomes, failover, restarts)
 
 
 def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, OutcomeCause]:
-    """Return a cause, by the owner's name, for each owner of an automatic failover that reaches no
+    """Return a cause, by the node's name, for each holder of an automatic failover that reaches no
     full copy although another candidate on `side` does. `side` has the nodes that still hear each
     other after the loss.
 
-    The writer takes the failover from such an owner, and must fence it because it still has writes
+    The writer takes the failover from such a node, and must fence it because it still has writes
     in flight. The result is empty if arrays end with their daemon, as with the embedded driver.
     """
-    cluster, stranded = index.situation.cluster, {}
+    cluster, stranded = index.situation.cluster, dict[str, OutcomeCause]()
     for array, failover in index.failovers.items() if index.defective else ():
         state = index.in_use[array]
-        owner = index.name_of(state.running[0])
         lacking = {x: copies.lack(index, x, state, side.lost) for x in side.nodes}
         able = (x for x in side.nodes if not lacking[x] and is_candidate(cluster, failover, x))
-        if (cause := lacking.get(owner)) and failover.mode is model.Mode.AUTOMATIC and any(able):
-            stranded[owner] = cause
+        if failover.mode is model.Mode.AUTOMATIC and any(able):
+            users = map(index.name_of, state.running)
+            stranded |= {name: cause for name in users if (cause := lacking.get(name))}
     return stranded if index.situation.arrays_outlive_daemon else {}
 
 

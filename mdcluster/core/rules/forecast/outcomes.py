@@ -49,6 +49,7 @@ class Obstacle(StrEnum):
     NO_CANDIDATE = "no_candidate"  # the candidates that are down already
     NOT_A_VOTER = "not_a_voter"  # the candidates that were renamed or removed
     UNFIT = "unfit"  # the candidate that could not start or serve the failover
+    NO_ROOM = "no_room"  # none; the detail names the guests for which no survivor has the memory
     UNRECORDED = "unrecorded"  # the owner, on which the failover differs from its record
     DRAINED = "drained"  # the drained candidates
     SUSPENDED = "suspended"  # none
@@ -67,6 +68,19 @@ class OutcomeCause:
     )
 
 
+class GuestFate(StrEnum):
+    STAYS = "stays"
+    RESTARTS = "restarts"
+    NO_ROOM = "no_room"  # The writer still gives it to a node, which lacks the memory.
+
+
+@dataclass(frozen=True, slots=True)
+class GuestOutcome:
+    name: str
+    fate: GuestFate
+    node: str
+
+
 @dataclass(frozen=True, slots=True)
 class Outcome:
     verdict: Verdict
@@ -77,6 +91,7 @@ class Outcome:
         None  # why it stops, is `UNKNOWN`, loses a copy, or moves only in part
     )
     is_worst_case: bool = False  # the election of another writer would end differently
+    guests: tuple[GuestOutcome, ...] = ()  # all that run now, if any of them loses its host
 
     @property
     def survives(self) -> bool:

@@ -4,7 +4,7 @@ The candidates are tried in the writer's order, because an attempt that fails ca
 member that the next candidate needs.
 """
 
-from collections.abc import Set
+from collections.abc import Collection, Set
 from dataclasses import dataclass, replace
 
 from mdcluster.core.model import failover as model
@@ -31,11 +31,18 @@ class Takeover:
 
 class Succession:
     """Predicts which node the writer would choose for a failover that has lost its owner.
-    `failed` has the members that have failed by then, so a start does not wait for them."""
+    `failed` has the members that have failed by then, so a start does not wait for them.
+    The `small` nodes lack the memory for all guests."""
 
     def __init__(
-        self, index: Index, failover: model.Failover, side: Side, failed: Set[DeviceId]
+        self,
+        index: Index,
+        failover: model.Failover,
+        side: Side,
+        failed: Set[DeviceId],
+        small: Collection[str] = (),
     ) -> None:
+        self._small = small
         self._index = index
         self._failover = replace(failover, ownership=None)
         self._states = [index.situation.arrays[array] for array in failover.arrays]
@@ -54,28 +61,38 @@ class Succession:
             if all(unfitness(index, self._failover, name) for name in left):
                 break
             node = self._best(left)
-            if refusal := self._activate(node):
+            if refusal := self.admit(node):
                 refusals[node] = refusal
-                continue
-            if why := index.facts[node].driver_problem:
-                refusals[node] = OutcomeCause(Obstacle.UNFIT, (node,), (), why)
-                self._wait_ms += situation.timing.apply_deadline_ms
                 continue
             awaits_agent = ready != eligible and policy.awaits_agents(self._failover)
             absent_ms = situation.timing.evict_ms if awaits_agent else 0
             self._wait_ms += max(policy.pause_ms(self._failover, situation.timing), absent_ms)
             if not (unfit := unfitness(index, self._failover, node)):
-                return Takeover(node, self._wait_ms, frozenset(self._failed), tuple(self._costs))
+                return self.takeover(node)
             failed = policy.with_failure(self._failover, node, unfit.detail)
             cause = model.Cause.SERVICE_FAILED
             self._failover = replace(failed, cause=cause, former_owner=node, target="")
         causes = (refusals.get(x) or unfitness(index, self._failover, x) for x in eligible)
         return next(filter(None, causes), None) or self._why_no_candidate(nodes)
 
+    def admit(self, node: str) -> OutcomeCause | None:
+        """Simulate the activation of the arrays on the node, and return why it would fail."""
+        if refusal := self._activate(node):
+            return refusal
+        if why := self._index.facts[node].driver_problem:
+            self._wait_ms += self._index.situation.timing.apply_deadline_ms
+            return OutcomeCause(Obstacle.UNFIT, (node,), (), why)
+        return None
+
+    def takeover(self, node: str) -> Takeover:
+        """Return the time and the members that the activations so far have cost."""
+        return Takeover(node, self._wait_ms, frozenset(self._failed), tuple(self._costs))
+
     def _best(self, names: list[str]) -> str:
         index, key = self._index, self._failover.key
         unfit = [x for x in names if any(one.group == key for one in index.facts[x].unfit)]
         doubted = [name for name in names if has_doubts(self._failover, name, index.reported(name))]
+        doubted += self._small
         nodes = {name: Incarnation(index.ids[name], "") for name in names}
         states = [copies.with_failed(state, self._failed) for state in self._states]
         return rules.best_node(self._failover, nodes, states, index.sites, unfit, doubted)
