@@ -12,6 +12,7 @@ from mdcluster.core.model.cures import Cure, Hint, cures_of, mdcadm
 from mdcluster.core.model.failover import Failover
 from mdcluster.core.model.message_parts import parts_of
 from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.rules.failover.places import is_spread
 from mdcluster.core.view import NodeView
 from mdcluster.status.failover.reports import array_names, infos, is_managed
 
@@ -76,6 +77,9 @@ def _for_failover(cure: Cure, words: set[str], failover: Failover, name: str) ->
         return cure._replace(commands=(("mdcadm", "--failover-remove", name), *cure.commands))
     if not (is_managed(failover) and words & (_STARTS | _STOPS)):
         return cure
+    if "--local" in words and cure.node and words & _STARTS and is_spread(failover):
+        # One holder must restart the array, which need not stop the other holders' guests.
+        return mdcadm("--drain", cure.node).then("--undrain", cure.node)
     resume = "mdcadm", "--failover-resume", name
     if words.isdisjoint({*_STOPS, "--force", "--run"}):
         commands = (resume if _STARTS.intersection(one) else one for one in cure.commands)

@@ -2,14 +2,17 @@
 
 from dataclasses import replace
 
+from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.failover import guest_lines, restriction_text, summary
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model import failover as model
+from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.failover import GuestState, GuestStatus, GuestSubstate, Stage
 from mdcluster.core.model.places import GuestPlace, Move, MovePhase
 from mdcluster.core.rules.failover import guests
 from mdcluster.metrics.snapshot import metric_families
 from mdcluster.status import views
+from mdcluster.status.failover.cures import adapt_wait
 from mdcluster.status.failover.reports import array_names, failover_differences, infos
 from mdcluster.status.health import HealthAssessment
 from mdcluster.status.speed import SyncSpeeds
@@ -155,3 +158,9 @@ def test_the_owners_end_is_no_outage_of_the_other_hosts_guests():
 def test_the_history_has_a_move_that_never_began():
     refused = replace(SPREAD, failed_move="n2 lacks the memory")
     assert history(SPREAD, refused) == "a move has failed: n2 lacks the memory"
+
+
+def test_one_holders_restart_of_the_array_shuts_no_guest_down():
+    cure = mdcadm("--stop", "data", "--local", node="n1").then("--activate", "data")
+    wait = adapt_wait(WaitInfo("data", "", ends=Hint("you run ", cure)), view(SPREAD))
+    assert wait.ends == "you run mdcadm --drain n1, then mdcadm --undrain n1"
