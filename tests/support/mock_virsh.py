@@ -522,7 +522,7 @@ def launch(name, xml, *, is_paused):
         actions = [(os.POSIX_SPAWN_DUP2, answering, 1)]
         actions += [(os.POSIX_SPAWN_OPEN, 2, f"{ROOT}/mock/log", os.O_WRONLY | os.O_CREAT, 0o600)]
         argv = [sys.executable, "-IS", __file__, ROOT, "-name", name_option(name)]
-        os.posix_spawn(argv[0], argv, {}, file_actions=actions, setsid=True)
+        os.posix_spawn(argv[0], argv, {}, file_actions=actions, setpgroup=0)
         os.close(answering)
         if (text := os.read(answer, 1000).decode()) != "ready":
             clean_up(name)
