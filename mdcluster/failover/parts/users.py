@@ -73,7 +73,7 @@ class OtherUsers(ServicePart):
             users = _outside(users, await self.own_units())
         guests = GuestProcesses(self._host, libvirt_files(self._host, self._setup))
         of_guests = guests.pids(self._guests)
-        users = [one for one in users if one.pid not in of_guests]
+        users = [x for x in users if x.pid not in of_guests and not self._is_own_child(x)]
         services = await self._possible_services(users)
         found = [f"{_label(one)} uses {self._spec.name}" for one in users if one not in services]
         if not self._setup.start_program:
@@ -89,6 +89,10 @@ class OtherUsers(ServicePart):
             covered = sorted({*map(str, stack.mount_points)} - {*visible})
             found += [f"another mount covers {point}" for point in covered]
         return found
+
+    def _is_own_child(self, process: Process) -> bool:
+        """The agent's own commands read LVM's metadata."""
+        return stat_fields(process.path)[1:2] == [(self._host.root / "proc/self").readlink().name]
 
     def kill(self) -> None:
         self._is_forced = True

@@ -381,18 +381,23 @@ class Volumes:
                     await group.follow(use, self._prepared)
             except (PartError, OSError) as error:
                 errors.append(str(error))
-            if assignment.may_change and use == self._use:
+            # `lock` may have run for an assignment that `want` has not brought yet.
+            if assignment.may_change and use == self._use and self._ordered.may_change:
                 if assignment.share and assignment.share.foreign and group.guarded != use.foreign:
                     await self._lock([group], assignment)
                 else:
                     self._host.lvm_locks.release(group.name)
         return "; ".join(errors)
 
-    async def lock(self) -> bool:
-        """Lock the groups unless this host may change them, and return whether that is done."""
+    @property
+    def _ordered(self) -> Assignment:
         own = self._keeper.progress.job[:2]
         jobs = (job for job in self._host.mailbox.plan().jobs if job[:2] == own)
-        assignment = next((job.assignment for job in jobs), Assignment())
+        return next((job.assignment for job in jobs), Assignment())
+
+    async def lock(self) -> bool:
+        """Lock the groups unless this host may change them, and return whether that is done."""
+        assignment = self._ordered
         if assignment.may_change:
             return True
         if self._mutex.locked():  # Its holder may be waiting for the arrays.

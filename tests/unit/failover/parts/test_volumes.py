@@ -10,7 +10,7 @@ import pytest
 from mdcluster.core.model.failover import Action, Duty
 from mdcluster.core.model.places import Share
 from mdcluster.failover.host.commands import CommandOutcome
-from mdcluster.failover.model.records import Assignment, Job, Progress, Spec, VolumeSpec
+from mdcluster.failover.model.records import Assignment, Job, Plan, Progress, Spec, VolumeSpec
 from mdcluster.failover.parts import volumes as module
 from mdcluster.failover.parts.part import PartError
 from mdcluster.failover.parts.volumes import Volumes, VolumeUse
@@ -189,6 +189,16 @@ async def test_a_new_owner_keeps_the_lock_until_it_has_guarded_the_other_volumes
 
     await host.settle(is_owner=True, foreign="")
     assert host.mapped == {"db", "web", "spare"} and not host.stubs
+
+
+async def test_a_lock_for_a_new_turn_is_not_released_by_the_last_turns_poll(host):
+    await host.settle(is_owner=True)
+    moving = Assignment(2, Duty.SHARE, share=Share("a", is_owner=True))
+    host.mailbox.write(Plan(SETUP, jobs=(Job("g", 1, Action.RUN, SPEC, assignment=moving),)))
+    while not await host.volumes.lock():  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    await host.poll(6)
+    assert host.is_locked
 
 
 async def test_a_new_owner_can_repair_a_volume_that_does_not_activate(host):
