@@ -1,5 +1,7 @@
 # mdcluster: `make help` lists what can be done here.
-PYTHON ?= python3
+NEW_ENOUGH := import sys; sys.exit(sys.version_info < (3, 15))
+# Under sudo, python3 is often the system's older one.
+PYTHON ?= $(shell python3 -c '$(NEW_ENOUGH)' 2>/dev/null && echo python3 || echo python3.15)
 VENV   := .venv
 BIN    := $(VENV)/bin
 READY  := $(VENV)/.ready
@@ -11,12 +13,11 @@ PREFIX ?= /opt/mdcluster
 SETTINGS := /etc/mdcluster.toml
 STAGE  := build/stage
 
-NEW_ENOUGH := import sys; sys.exit(sys.version_info < (3, 15))
 CHECK_PYTHON = $(PYTHON) -c '$(NEW_ENOUGH)' \
 	|| { echo 'Python 3.15 or newer is needed: make PYTHON=/path/to/python3.15' >&2; exit 1; }
 
 COMMANDS := mdclusterd mdcadm mdcinspect
-HOST_FILES := $(PYTHON) -B -m mdcluster.hostfiles --root '$(DESTDIR)/'
+HOST_FILES = $(PYTHON) -B -m mdcluster.hostfiles --root '$(DESTDIR)/'
 # The version in PREFIX, if any. Its interpreter is not asked, as a change of Python breaks that.
 INSTALLED = $(patsubst mdcluster-%.dist-info,%,$(notdir $(wildcard $(PREFIX)/lib/python*/site-packages/mdcluster-*.dist-info)))
 
@@ -33,7 +34,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 # `make help` prints the targets in this order. Any other target with a `##` comment comes last.
 HELP_TOPICS := \
 	'Everyday: demo check test lint unit scenarios cluster sim generated clean' \
-	'Longer tests: test-extended test-debian soak fuzz' \
+	'Longer tests: test-extended soak fuzz' \
 	'The simulator: planted forecasts sim-soak coverage' \
 	'Random walks: walk copy-walk pool-walk pairs kernel-walk kernel-pairs' \
 	'Guests with real kernels: vm-core vm vm-smoke vm-fixed vm-soak lab' \
@@ -247,13 +248,20 @@ sim-soak: SEEDS := 10000
 sim-soak: $(READY) ## SEEDS=10000 from a random, printed seed (FIRST=n repeats a run)
 	$(BIN)/python -m tests.sim.run --first $(or $(FIRST),random) --seeds $(SEEDS) --jobs $(JOBS)
 
-vm: vm-tools deb-tools deb-libraries $(READY) ## the guest tests that have not passed on this code (AREA=gates, KERNEL=6.12, UML=1, DEBIAN=13, AGAIN=1)
+# The upgrade tests build and install the packages of earlier releases, which use Debian's Python.
+DIST_PACKAGES := /usr/lib/python3/dist-packages
+EARLIER_PACKAGES_NEED := $(DIST_PACKAGES)/installer:pybuild-plugin-pyproject \
+	$(foreach name,blinker msgpack prometheus_client rich setuptools tenacity tomlkit wheel zmq, \
+		$(DIST_PACKAGES)/$(name):python3-$(subst _,-,$(name)))
+
+vm: vm-tools deb-tools $(READY) ## the guest tests that have not passed on this code (AREA=gates, KERNEL=6.12, UML=1, DEBIAN=13, AGAIN=1)
 	@tests/need-tools.sh corosync:corosync dlm_controld:dlm-controld multipathd:multipath-tools lvm:lvm2 \
 		lvmlockd:lvm2-lockd mkfs.gfs2:gfs2-utils cryptsetup:cryptsetup-bin \
 		pacemakerd:pacemaker crm_resource:pacemaker-cli-utils pcs:pcs \
 		/lib/systemd/system/libvirtd.service:libvirt-daemon-system virsh:libvirt-clients \
 		sshd:openssh-server lintian:lintian sg_persist:sg3-utils debootstrap:debootstrap \
-		pg_createcluster:postgresql
+		pg_createcluster:postgresql mkinitramfs:initramfs-tools-core
+	@tests/need-tools.sh $(EARLIER_PACKAGES_NEED)
 	$(call resume,vm)
 
 vm-core: vm-tools $(READY) ## the most telling guest test of each area (45 min)
@@ -329,37 +337,37 @@ generated: $(READY) ## docs/reference/MDADM.md, the page mdcadm(8) and completio
 screenshot: $(READY) ## redraw the README's picture from `mdcadm --watch` in a sandbox
 	$(BIN)/python -m tests.watch_picture
 
-.PHONY: deb deb-tools deb-libraries test-debian
-DIST_PACKAGES := /usr/lib/python3/dist-packages
-DEBIAN_MODULES := blinker cryptography msgpack prometheus_client requests rich tenacity tomlkit zmq
-
-deb: deb-tools ## the Debian package, in dist/
-	debian/build-package dist
+.PHONY: deb deb-tools
+deb: deb-tools ## the Debian package for hosts that have PYTHON at the same path, in dist/
+	@$(CHECK_PYTHON)
+	PYTHON='$(PYTHON)' debian/build-package dist
 
 deb-tools:
-	@tests/need-tools.sh dh:debhelper g++:build-essential $(DIST_PACKAGES)/wheel:python3-wheel \
-		$(DIST_PACKAGES)/installer:pybuild-plugin-pyproject $(DIST_PACKAGES)/setuptools:python3-setuptools
+	@tests/need-tools.sh dh:debhelper g++:build-essential
 
-deb-libraries:
-	@tests/need-tools.sh mkinitramfs:initramfs-tools-core \
-		$(foreach name,$(DEBIAN_MODULES),$(DIST_PACKAGES)/$(name):python3-$(subst _,-,$(name)))
-
-test-debian: extended-tools deb-libraries $(READY) ## unit and cluster tests with the libraries that the package uses
-	mkdir -p $(VENV)/debian
-	ln -sf $(addprefix $(DIST_PACKAGES)/,$(DEBIAN_MODULES) decorator.py) $(VENV)/debian/
-	PYTHONPATH=$(abspath $(VENV)/debian) $(BIN)/pytest -q $(SPREAD) -m 'not soak' $(or $(TESTS),tests/unit tests/cluster)
-
-.PHONY: upgrade-check
+.PHONY: upgrade-check install-venv
+PIP_INSTALL := -m pip install --disable-pip-version-check --quiet '.[etcd,luks]'
 upgrade-check: ## as root: list the cures that this host needs before install; it changes only build/
+	@$(CHECK_PYTHON)
 	rm -rf build
 	$(PYTHON) -m venv $(STAGE)
-	$(STAGE)/bin/pip install --disable-pip-version-check --quiet .
+	$(STAGE)/bin/python $(PIP_INSTALL)
 	@$(STAGE)/bin/python -I -m mdcluster.upgrade_check --config '$(SETTINGS)' --installed '$(INSTALLED)'
 
-install: upgrade-check ## on this host, as root: the package in PREFIX, its commands, what install-host has (see docs/guide/INSTALL.md)
+# venv would keep the links to an earlier Python. The stage's libraries are copied before those
+# links change, so that the commands work even if pip then fails.
+LIBRARIES = lib/python$(shell $(PYTHON) -c 'import sysconfig; print(sysconfig.get_python_version())')
+install-venv: upgrade-check
+	if [ -e $(PREFIX)/pyvenv.cfg ] && [ ! -e $(PREFIX)/$(LIBRARIES) ]; then \
+		rm -r $(STAGE)/$(LIBRARIES)/site-packages/pip* && cp -a $(STAGE)/$(LIBRARIES) $(PREFIX)/lib/; fi
+	mkdir -p $(PREFIX)/bin
+	for name in python python3; do ln -sf "$$(realpath $(STAGE)/bin/python)" $(PREFIX)/bin/$$name; done
+	"$$(realpath $(STAGE)/bin/python)" -m venv $(PREFIX)
 	rm -rf build
-	$(PYTHON) -m venv $(PREFIX)
-	$(PREFIX)/bin/pip install --disable-pip-version-check --quiet .
+	$(PREFIX)/bin/python $(PIP_INSTALL)
+	rm -rf $(filter-out $(PREFIX)/$(LIBRARIES)/%,$(wildcard $(PREFIX)/lib/python*/site-packages/mdcluster*))
+
+install: install-venv ## on this host, as root: the package in PREFIX, its commands, what install-host has (see docs/guide/INSTALL.md)
 	ln -sf $(addprefix $(PREFIX)/bin/,$(COMMANDS)) /usr/local/bin/
 	$(MAKE) install-host
 	-$(PREFIX)/bin/mdclusterd --protect-secrets

@@ -57,7 +57,7 @@ def symlinks_to_install(root: Path) -> Iterator[tuple[Path, Path]]:
 def install(root: Path, python: str | None) -> Iterator[Path]:
     interpreter = os.fsencode(f"\nPYTHON={shlex.quote(python or sys.executable)}\n")
     for source, target in files_to_install(root):
-        data = source.read_bytes().replace(b"\nPYTHON=/usr/bin/python3\n", interpreter)
+        data = source.read_bytes().replace(b"\nPYTHON=/usr/lib/mdcluster/bin/python\n", interpreter)
         mode = 0o755 if data.startswith(b"#!") else 0o644
         replace_file(target, data, Sync.NOTHING, mode=mode, staged_name=_staging_path(target).name)
         yield target

@@ -106,13 +106,14 @@ def test_the_package_runs_its_own_check_before_it_is_unpacked(tmp_path):
     subprocess.run([released.ROOT / "debian/build-package", tmp_path], check=True)
     subprocess.run(["dpkg-deb", "--control", *tmp_path.glob("*.deb"), tmp_path / "deb"], check=True)
     (export := tmp_path / "etc/mdcluster/serve/data.conf").parent.mkdir(parents=True)
-    (stage := tmp_path / "stage").mkdir()
+    scripts = set((tmp_path / "deb").iterdir())
 
     def preinst():
-        line = "mount --bind etc /etc && TMPDIR=$PWD/stage deb/preinst upgrade 0.9.0"
+        line = "mount --bind etc /etc && deb/preinst upgrade 0.9.0"
         options = {"cwd": tmp_path, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
         done = subprocess.run(["unshare", "-rm", "sh", "-c", line], check=False, **options)
-        assert done.returncode == bool(done.stderr) and not list(stage.iterdir()), done.stderr
+        assert done.returncode == bool(done.stderr), done.stderr
+        assert set((tmp_path / "deb").iterdir()) == scripts
         return done.stderr
 
     assert not preinst()

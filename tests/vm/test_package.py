@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -30,7 +31,6 @@ seq $n >/persist/acknowledged
 SAVE_ROOT = """
 {
     dpkg -L mdcluster | while read -r path; do [ ! -f "$path" ] || echo "$path"; done
-    find /usr/lib/python3/dist-packages/mdcluster -name '*.pyc'
     find /etc/systemd/system /var/lib/systemd /etc/rc?.d -name '*mdcluster*'
     ls /etc/libvirt/hooks/qemu.d/mdcluster
     ls /etc/clusterips /etc/fstab /var/lib/dpkg/status /var/lib/dpkg/info/mdcluster.*
@@ -78,7 +78,11 @@ def test_life_cycle(package, lab):
 
 
 def install(host):
-    host(f"{PLAIN_HOST}; dpkg -i /tmp/mdcluster.deb")
+    python = Path(sys.executable).resolve()
+    hidden = f"unshare -m sh -c 'mount --bind /dev/null {python}; dpkg -i /tmp/mdcluster.deb'"
+    assert f" at {python}, as on" in host(f"{PLAIN_HOST}; {hidden}", code=1)
+    host("test ! -e /usr/lib/mdcluster; dpkg -i /tmp/mdcluster.deb")
+    host("PYTHONVERBOSE=1 mdcadm --version 2>&1 | grep 'tools/.*/mdcadm.*pyc matches'")
     listed = host.guest.run("dpkg -L mdcluster").out.split()
     names = {Path(path).name.removesuffix(".gz") for path in listed}
     assert {target.name for _, target in hostfiles.files_to_install(Path("/"))} <= names
@@ -134,6 +138,6 @@ def purge(host):
     host("dpkg --purge mdcluster")
     assert host(state) == before and "journal" in before
     host(f"test ! -e /{hostfiles.HOOK}")
-    host("test ! -e /usr/bin/mdcadm -a ! -e /usr/lib/python3/dist-packages/mdcluster")
+    host("test ! -e /usr/bin/mdcadm -a ! -e /usr/lib/mdcluster")
     assert "active" not in host(f"systemctl is-active {UNITS} || true").split()
     assert host("find /etc/systemd /etc/rc?.d -name '*mdcluster*'") == ""

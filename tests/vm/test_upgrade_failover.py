@@ -31,8 +31,8 @@ ln -sf /persist/etc/mdcluster.toml /etc/
 FILES = "dpkg -L mdcluster | xargs -d '\\n' ls -dil"
 STALE_FILES = """
 dpkg -L mdcluster | sort >/tmp/owned
-find /usr/lib/python3/dist-packages/mdcluster ! -name '*.pyc' ! -name __pycache__ | sort |
-    comm -23 - /tmp/owned
+find /usr/lib/mdcluster /usr/lib/python3/dist-packages -path '*mdcluster*' -type f ! -name '*.pyc' |
+    sort | comm -23 - /tmp/owned
 """
 WRITE_CACHES = """
 for disk in d1 d2; do
@@ -63,7 +63,7 @@ def deliver(lab, package):
 
 
 def follow_the_manual(hosts, guest, first_step=0):
-    blocks = code_blocks("UPGRADE.md", "Steps", {"apt install ./mdcluster_*_all.deb": INSTALL})
+    blocks = code_blocks("UPGRADE.md", "Steps", {"apt install ./mdcluster_*.deb": INSTALL})
     for _, commands in blocks[first_step:]:
         shell(guest, commands)
     hosts.until_all_vote()

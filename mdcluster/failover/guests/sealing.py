@@ -23,9 +23,7 @@ if TYPE_CHECKING:
 KEY_BYTES: Final = 32
 WITHHELD: Final = b"withheld"
 """It stands for the ciphertext if there is no key. No other host can then start the guest."""
-NO_LIBRARY: Final = (
-    "guests on LUKS need Python's cryptography; install python3-cryptography or mdcluster[luks]"
-)
+NO_LIBRARY: Final = "guests on LUKS need Python's cryptography; install mdcluster[luks]"
 NO_PLACE: Final = (
     "the key for its TPM, UEFI variables and passwords needs a volume group or a mount on LUKS; "
     "add a small one with --with-array and --mount=auto"

@@ -1,12 +1,15 @@
 """The files that `make install` adds to a host, and the files that `make uninstall` keeps."""
 
 import os
+import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from mdcluster.hostfiles import SHARE_DIR
+from mdcluster.version import VERSION
 from tests.unit.limits import LIMIT_S
 
 ROOT = Path(__file__).parents[3]
@@ -71,6 +74,22 @@ def test_a_hook_that_was_copied_by_hand_is_kept_where_libvirt_does_not_run_it(tm
 def test_nothing_of_an_earlier_build_is_installed() -> None:
     steps = make("--dry-run", "install")
     assert 0 <= steps.find("rm -rf build") < steps.find("pip install")
+
+
+@pytest.mark.soak
+def test_an_environment_of_another_python_is_taken_over(tmp_path) -> None:
+    """This downloads the libraries, and builds in a copy of the source."""
+    prefix, source = tmp_path / "prefix", tmp_path / "source"
+    shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "tests", "build", "dist"))
+    subprocess.run(["/usr/bin/python3", "-m", "venv", "--without-pip", prefix], check=True)
+    (old,) = prefix.glob("lib/*/site-packages")
+    (old / "mdcluster-0.9.0.dist-info").mkdir()
+    words = f"PYTHON={sys.executable}", f"PREFIX={prefix}", f"SETTINGS={tmp_path}/settings"
+    subprocess.run(["make", "install-venv", *words], cwd=source, check=True)
+    assert VERSION in subprocess.check_output([prefix / "bin/mdcadm", "--version"], text=True)
+    subprocess.run([prefix / "bin/python", "-c", "import cryptography, requests"], check=True)
+    subprocess.run([prefix / "bin/pip", "check"], check=True)
+    assert not any(old.iterdir())
 
 
 def test_unit_and_init_script_start_after_the_disks_and_before_their_users():
