@@ -296,10 +296,13 @@ plot: $(READY) ## measure and redraw docs/reference/scale.svg
 	$(BIN)/python -m tests.bench --part scale --part nodes --json \
 		| $(BIN)/python -m tests.bench.plot - docs/reference/scale.svg
 
-fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire for one)
-	@$(BIN)/python -c 'import atheris' 2>/dev/null \
-		|| $(BIN)/pip install --disable-pip-version-check --quiet --editable '.[fuzz]'
-	$(BIN)/python -m tests.fuzz $(if $(FUZZ_S),--seconds $(FUZZ_S)) $(TARGET)
+# atheris has no build for Python 3.15.
+FUZZ_PYTHON ?= python3.14
+FUZZ_BIN := $(VENV)/fuzz/bin
+fuzz: $(READY) ## atheris on our parsers, with Python 3.14 (FUZZ_S=600 seconds in all; TARGET=wire for one)
+	@$(FUZZ_BIN)/python -c 'import atheris' 2>/dev/null || { $(FUZZ_PYTHON) -m venv $(VENV)/fuzz \
+		&& $(FUZZ_BIN)/pip install --disable-pip-version-check --quiet --ignore-requires-python --editable '.[fuzz]'; }
+	$(FUZZ_BIN)/python -m tests.fuzz $(if $(FUZZ_S),--seconds $(FUZZ_S)) $(TARGET)
 
 tools: ## the tools of `make test`: installed as root or through sudo, else named
 	@tests/need-tools.sh mdadm:mdadm nbdinfo:libnbd-bin strace:strace man:man-db cpio:cpio

@@ -1,6 +1,5 @@
 """Set-up for all test tiers, so that results depend neither on machine load nor on the shell."""
 
-import ast
 import gc
 import os
 import signal
@@ -29,17 +28,3 @@ gc.set_threshold(50_000)  # The default collects garbage so often that it slows 
 def pytest_collection_finish():
     """Spare later garbage collections the modules and the collected tests."""
     gc.freeze()
-
-
-def _parse_without_gc(*args, parse=ast.parse, **keywords):
-    """Early Python 3.11 raises SystemError if a finalizer formats a traceback during a parse."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        return parse(*args, **keywords)
-    finally:
-        if was_enabled:
-            gc.enable()
-
-
-ast.parse = _parse_without_gc

@@ -8,6 +8,7 @@ import os
 import random
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -221,6 +222,7 @@ def hosts(lab: Lab) -> Iterator[InstalledCluster]:
 @pytest.fixture(scope="session")
 def package(tmp_path_factory):
     folder = tmp_path_factory.mktemp("deb")
-    subprocess.run([CHECKOUT / "debian/build-package", folder], check=True)
+    command = ["env", f"PYTHON={sys.executable}", CHECKOUT / "debian/build-package", folder]
+    subprocess.run(command, check=True)
     (built,) = folder.glob("*.deb")
     return built
