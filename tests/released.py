@@ -27,7 +27,7 @@ CACHE = ROOT / ".pytest_cache/releases"
 # The releases ran on Debian's Python, which has these calls. The tests' Python may lack them.
 ADD_MISSING_CALLS = """
 import signal
-os.pidfd_open, os.memfd_create = pidfd_open, memfd_create
+os.pidfd_open, os.memfd_create = lambda pid, flags=0: pidfd_open(pid), memfd_create
 signal.pidfd_send_signal = pidfd_send_signal
 """
 

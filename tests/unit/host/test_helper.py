@@ -112,7 +112,7 @@ def test_probes_commands_and_bad_input_work_as_without_a_helper(helper, tmp_path
     assert [*signatures.probe(str(disk))] == ["swap"]
     with disk_io.opened(disk, os.O_RDONLY) as fd:
         assert disk_io.command(fd, termios.FIONREAD, bytes(4), {})[1] == struct.pack("=i", 1 << 20)
-    with pytest.raises(DeviceError, match="null byte"):
+    with pytest.raises(DeviceError, match="embedded null"):
         DeviceReader("a\0b")
     with mmap.mmap(-1, 512) as buffer, pytest.raises(OSError, match=os.strerror(errno.EBADF)):
         disk_io.pread_into(-1, buffer, 0)
