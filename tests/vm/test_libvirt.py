@@ -6,7 +6,7 @@ import pytest
 
 from tests.vm.cluster.installed import installed_lab_args
 from tests.vm.cluster.machines import install_libvirt
-from tests.vm.cluster.recipes import run_recipe, shell
+from tests.vm.cluster.recipes import SUBSTITUTIONS, run_recipe, shell
 
 LAB = installed_lab_args(48)
 DOMAIN = """<domain type='qemu'>
@@ -63,7 +63,8 @@ def check_the_migration(lab, source):
 def test_recipe(lab, hosts):
     node1, node2 = lab.guests
     install_libvirt(lab)
-    run_recipe(lab, "LIBVIRT.md", "Set up")
+    unpacked = {**SUBSTITUTIONS, "apt install": "true"}  # Only the lab's hosts have the packages.
+    run_recipe(lab, "LIBVIRT.md", "Set up", unpacked)
     node1.write_text("/root/vm1.xml", DOMAIN)
     shell(node1, "virsh define /root/vm1.xml")
     run_recipe(lab, "LIBVIRT.md", "Add a disk")

@@ -35,10 +35,10 @@ def code_blocks(page, heading, substitutions=SUBSTITUTIONS):
     return found
 
 
-def run_recipe(lab, page, heading):
+def run_recipe(lab, page, heading, substitutions=SUBSTITUTIONS):
     """Run the commands and write the files under this heading. Return the commands' output."""
     printed = []
-    for language, text in code_blocks(page, heading):
+    for language, text in code_blocks(page, heading, substitutions):
         if language == "text":
             path = text.split()[1]
             for guest in lab.guests:
