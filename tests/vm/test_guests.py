@@ -1,6 +1,6 @@
 """A failover of two libvirt guests, through a drain, power cuts and a cut network, in one boot.
 
-The commands come from `docs/recipes/LIBVIRT.md`. A second failover has a file system, whose
+The commands come from `docs/guide/GUESTS.md`. A second failover has a file system, whose
 takeover is the benchmark's reference. With pytest's `-s`, the lines `BENCHMARK` have the times.
 Debian 13 ends after the first power cut.
 """
@@ -36,16 +36,17 @@ def recipe(heading, alpha, beta):
         "20G": "4M",
         " vda": " hda",  # The counter drives an IDE disk.
     }
-    blocks = code_blocks("LIBVIRT.md", heading, substitutions)
+    blocks = code_blocks("GUESTS.md", heading, substitutions)
     return [line.split("# ", 1)[1] for _, text in blocks for line in text.splitlines()]
 
 
 def set_up(hosts, first, second):
     """The guest web begins in an image file, as in the manual."""
     hosts.install_hosts()
-    hosts.each("\n".join(recipe("Set up", first, second)))
+    hosts.each("\n".join(recipe("Set up libvirt", first, second)))
     machines.define_on_image(first, "web")
-    shell(first, "\n".join(recipe("Move a guest onto an array", first, second)))
+    for heading in ("Create the array", "Import a guest"):
+        shell(first, "\n".join(recipe(heading, first, second)))
     shell(first, "lvcreate --name db --size 4M guests")
     machines.define_on_volume(first, "db")
     hosts.start_guests(first)
@@ -90,7 +91,7 @@ def plain_pauses_s(hosts, source, target):
 
 def hand_over(hosts, owner, standby):
     since_s = time.monotonic()
-    shell(owner, *recipe("Protect the guests", owner, standby))
+    shell(owner, *recipe("Set the order of the starts", owner, standby))
     until_owned(hosts, owner)
     hosts.verify(owner)
     assert not hosts.starts_since(since_s)
@@ -108,10 +109,9 @@ def restart_libvirtd(hosts, owner):
 
 
 def drain_pauses_s(hosts, source, target):
-    check_ssh, _, drain = recipe("Migrate the guests", source, target)
-    shell(source, check_ssh)
+    shell(source, *recipe("Set up ssh", source, target))
     since_s = time.monotonic()
-    shell(source, drain)
+    shell(source, *recipe("Drain a host", source, target))
     hosts.verify(target)
     found = pauses_s(hosts, since_s)
     assert not hosts.starts_since(since_s) and not hosts.fenced()
@@ -164,8 +164,8 @@ def power_cut_in_migration(hosts, source, target):
     """The first guest has arrived and keeps running. The second is on its way, and must boot."""
     hosts.slow_migrations(source)
     since_s = time.monotonic()
-    check_ssh, move, _ = recipe("Migrate the guests", source, target)
-    shell(source, check_ssh)
+    shell(source, *recipe("Set up ssh", source, target))
+    _, move = recipe("Move guests", source, target)
     source.spawn("move", move)
     hosts.until_migrating(source, "db")
     source.power_cut()
@@ -181,8 +181,8 @@ def split(hosts, source, target):
     """
     shell(source, "mdcadm --failover pool --guest=db --guest=web")
     hosts.slow_migrations(source)
-    check_ssh, move, _ = recipe("Migrate the guests", source, target)
-    shell(source, check_ssh)
+    shell(source, *recipe("Set up ssh", source, target))
+    _, move = recipe("Move guests", source, target)
     command = source.spawn("move", move)
     hosts.until_migrating(source, "web")
     shell(source, "virsh domjobabort web")
