@@ -48,6 +48,12 @@ def _read_flag(raw: object) -> bool:
     return raw
 
 
+def _read_number(raw: object) -> int:
+    if type(raw) is not int:
+        raise ProtocolError("expected an integer")
+    return raw
+
+
 def _read_text(raw: object) -> str:
     if not isinstance(raw, str):
         raise ProtocolError("expected a string")
@@ -62,6 +68,7 @@ def _read_texts(raw: object) -> list[str]:
 
 NOTHING: Final = JsonFormat[None](lambda _: None, lambda _: None)
 FLAG: Final = JsonFormat[bool](_read_flag, to_json)
+NUMBER: Final = JsonFormat[int](_read_number, to_json)
 TEXT: Final = JsonFormat[str](_read_text, to_json)
 TEXTS: Final = JsonFormat[list[str]](_read_texts, to_json)
 FINDING: Final = JsonFormat[str | None](

@@ -12,6 +12,7 @@ from mdcluster.control.json_formats import (
     FINDING,
     FLAG,
     NOTHING,
+    NUMBER,
     TEXT,
     TEXTS,
     JsonFormat,
@@ -22,10 +23,18 @@ from mdcluster.control.json_records import from_json, to_json
 from mdcluster.control.member_io import NodeCounters
 from mdcluster.control.monitors import NodeMonitors
 from mdcluster.control.storage_test import StorageTestStep, decode_step
-from mdcluster.core.model.failover import Services
+from mdcluster.core.model.failover import Services, ServiceStatus
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.forecast.facts import NodeFacts
-from mdcluster.failover.model.guests import ArrivalOutlook, Draft, GuestRequest, PreparedGuests
+from mdcluster.failover.model.guests import (
+    ArrivalOutlook,
+    Draft,
+    GuestRequest,
+    MoveCheck,
+    MoveOutlook,
+    PowerRequest,
+    PreparedGuests,
+)
 from mdcluster.failover.model.questions import Move
 from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.members.marks import Mark, MarkRequest
@@ -167,6 +176,16 @@ GUESTS_ARRIVAL_CHECK: Final = RemoteCall("guests_arrival_check", _WORD, FINDING)
 """Why the guests of the failover with this key could not migrate to the node."""
 GUESTS_OUTLOOK: Final = RemoteCall("guests_outlook", _WORD, record(ArrivalOutlook))
 """What the node lacks for the guests of the failover with this key, as they run now."""
+GUESTS_DEPARTURE: Final = RemoteCall("guests_departure", _as_json(MoveCheck), record(MoveOutlook))
+"""What keeps running guests from leaving the node in a live migration."""
+GUESTS_ARRIVAL: Final = RemoteCall("guests_arrival", _as_json(MoveCheck), record(MoveOutlook))
+"""What the node lacks for guests that run elsewhere, as they run now."""
+GUESTS_MEMORY: Final = RemoteCall("guests_memory", _NONE, NUMBER)
+"""The MiB that the node has for the guests of all failovers, or 0 if it does not know."""
+GUEST_POWER: Final = RemoteCall("guest_power", _as_json(PowerRequest), FINDING)
+"""Start or shut down a guest on the node. The result says why that is impossible."""
+FAILOVER_STATUS: Final = RemoteCall("failover_status", _WORD, optional(record(ServiceStatus)))
+"""The node's latest status of the failover with this key, if it has one."""
 GUESTS_RUNNING_XML: Final = RemoteCall(
     "guests_running_xml",
     ArgumentFormat[GuestRequest](lambda text: GuestRequest(*text.partition("/")[::2]), "/".join),

@@ -10,6 +10,7 @@ from mdcluster.failover.guests.part import Guests
 from mdcluster.failover.guests.permits import Permits
 from mdcluster.failover.guests.pool import Pool
 from mdcluster.failover.guests.virsh import Virsh
+from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host.commands import CommandOutcome, Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.records import (
@@ -84,9 +85,9 @@ class GuestHost(MockLibvirt):
     def part(self):
         """Return a new part, as the next agent would build it."""
         access = lambda _: self.commands, lambda *x: self.kill(*x), lambda: self.now_ms  # noqa: PLW0108
-        host = Host(self.root, self.mailbox, None, *access, None)
+        self.host = host = Host(self.root, self.mailbox, None, *access, None)
         self.pool = Pool(host, self)
-        return Guests(host, self.commands, self, self.pool)
+        return Guests(host, self.commands, self, self.pool, GuestVolumes(host, self, self.pool))
 
     def note_guests(self, guests, **changes):
         self.record(guests=guests, **changes)
@@ -102,14 +103,17 @@ class GuestHost(MockLibvirt):
         plan = self.mailbox.plan()
         bundles = tuple(StoredBundle(uuid, digest_of(data)) for uuid, data in self.area.items())
         order = plan.pools[0]._replace(turn=plan.jobs[0].assignment.turn, bundles=bundles)
+        order = order._replace(
+            deleted=tuple(x for x in self.progress.deleted if x not in self.area)
+        )
         if plan.pools != (order,):
             for data in self.area.values():
                 self.blobs.put(data)
             self.mailbox.write(plan._replace(pools=(order,)))
 
-    def assign(self, turn, duty, peer=""):
+    def assign(self, turn, duty, peer="", share=None):
         plan = self.mailbox.plan()
-        job = plan.jobs[0]._replace(assignment=Assignment(turn, duty, peer))
+        job = plan.jobs[0]._replace(assignment=Assignment(turn, duty, peer, share))
         self.mailbox.write(plan._replace(jobs=(job,)))
         self.read_area()
 

@@ -23,19 +23,22 @@ from mdcluster.failover.agent import link_watch
 from mdcluster.failover.agent.check import address_claims, host_problems
 from mdcluster.failover.agent.run import Run
 from mdcluster.failover.agent.transients import Transients
-from mdcluster.failover.guests import obstacles
+from mdcluster.failover.guests import obstacles, power
+from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.permits import Permits
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.host import Host
-from mdcluster.failover.host.lvm_locks import shared_groups
-from mdcluster.failover.model.guests import is_guest_name
+from mdcluster.failover.model.guests import MoveOutlook, PowerRequest, is_guest_name
 from mdcluster.failover.model.questions import (
     ADDRESS_CLAIMS,
+    DEPARTURE,
     FATAL_PROBLEMS,
     MIGRATION_OBSTACLE,
     OTHER_USERS,
+    POWER,
     PROBLEMS,
     TRANSIENT,
+    GuestsMove,
     Move,
 )
 from mdcluster.failover.model.records import (
@@ -153,8 +156,7 @@ class Agent:
         self._list_guests()
         self._steer_runs()
         self._locks.hold_only({run.progress.job.lock for run in self._live_runs} - {""})
-        live = {run.progress.job[:2] for run in self._live_runs}
-        self._host.lvm_locks.keep_only(shared_groups(job for job in plan.jobs if job[:2] in live))
+        self._host.lvm_locks.follow(plan.jobs)
         self._links.poll(self._specs(), plan.setup)
         for run in self._runs.values():
             run.report_fault(self._links.fault(run.progress.job.spec))
@@ -174,8 +176,7 @@ class Agent:
         """
         guests = {*self._plan.guests}
         for progress in (run.progress for run in self._live_runs):
-            uuids = {one.name: one.uuid for one in progress.guests}
-            guests |= {ListedGuest(name, uuids.get(name, "")) for name in progress.guest_names}
+            guests |= {ListedGuest(name, uuid) for name, uuid in progress.uuids.items()}
         guests = {one for one in guests if is_guest_name(one.name)}
         if guests != self._listed_guests:
             with suppress(OSError):  # The next tick tries again.
@@ -277,6 +278,10 @@ class Agent:
             return await OTHER_USERS.reply(request, self._other_users)
         if MIGRATION_OBSTACLE.is_asked_by(request):
             return await MIGRATION_OBSTACLE.reply(request, self._migration_obstacle)
+        if DEPARTURE.is_asked_by(request):
+            return await DEPARTURE.reply(request, self._departure)
+        if POWER.is_asked_by(request):
+            return await POWER.reply(request, self._power)
         if TRANSIENT.is_asked_by(request):
             return await TRANSIENT.reply(request, self._transient)
         if ADDRESS_CLAIMS.is_asked_by(request):
@@ -292,7 +297,27 @@ class Agent:
     async def _migration_obstacle(self, move: Move) -> str | None:
         if (run := self._runs.get(move.failover)) is None or run.is_down:
             return None
-        return await obstacles.of_move(self._host, self._commands, run.progress, move.peer)
+        if obstacle := run.volumes.sharing_obstacle():
+            return obstacle
+        return obstacles.as_text(await self._departure(GuestsMove(*move, run.progress.guest_names)))
+
+    async def _departure(self, move: GuestsMove) -> MoveOutlook:
+        if (run := self._runs.get(move.failover)) is None or run.is_down:
+            return MoveOutlook()
+        return await obstacles.of_departure(
+            self._host, self._commands, run.progress, (move.guests, move.peer), run.volumes.anchor
+        )
+
+    async def _power(self, request: PowerRequest) -> str | None:
+        run = self._runs.get(request.failover)
+        if run is None or run.progress.job.action is not Action.RUN:
+            return "its failover does not run on this host; see mdcadm --cluster"
+        try:
+            await power.switch(self._host, run, run.pool, request)
+        except GuestError as error:
+            return str(error)
+        run.wake.set()
+        return None
 
     async def _transient(self, name: str) -> Transient | None:
         runs = [x for x in self._live_runs if x.progress.job.spec.name == name]

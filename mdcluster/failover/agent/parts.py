@@ -5,6 +5,7 @@ from typing import NamedTuple, Protocol
 from mdcluster.failover.guests.notes import GuestKeeper
 from mdcluster.failover.guests.part import Guests
 from mdcluster.failover.guests.pool import Pool
+from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.mount_order import in_order
@@ -33,6 +34,7 @@ class Selection(NamedTuple):
 
 class PoolKeeper(GuestKeeper, Protocol):
     pool: Pool
+    volumes: GuestVolumes
 
 
 def require_valid(host: Host, setup: HostSetup, spec: Spec) -> None:
@@ -70,7 +72,7 @@ def parts_of(
     elif chosen.units:
         parts.append(Units(host, commands, progress, chosen.units))
     if spec.runs_guests and chosen.has_guests:
-        parts.append(Guests(host, commands, run, run.pool))
+        parts.append(Guests(host, commands, run, run.pool, run.volumes))
     return parts
 
 

@@ -26,6 +26,7 @@ from mdcluster.failover.agent.phases import (
     steering_event,
 )
 from mdcluster.failover.guests.pool import Pool
+from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.host.systemd import SystemdError, triggers_of
 from mdcluster.failover.model.records import (
@@ -78,6 +79,7 @@ class Run:
         self.stop_error = ""
         self.wake = asyncio.Event()
         self.pool = Pool(host, self)
+        self.volumes = GuestVolumes(host, self, self.pool)
         self._host, self._supervisor = host, supervisor
         self._commands = host.commands_of(progress.job.group)
         self._phase = RunPhase.DOWN if progress.state is ServiceState.DOWN else RunPhase.NEW
@@ -97,7 +99,7 @@ class Run:
 
     def want(self, job: Job, pool_order: PoolOrder | None = None) -> None:
         """Remember `job` and wake the loop in `work`, if the job has newer services or gives this
-        host a different role in a live migration, or if the guest area has changed.
+        host another share or duty, or if the guest area has changed.
 
         The failover changes to the newer services only after the present ones have been started.
         """
@@ -244,9 +246,10 @@ class Run:
         Each step returns the delay before the next one. Setting `wake` ends that delay early.
         """
         async with asyncio.TaskGroup() as tasks:
-            watch = tasks.create_task(self.pool.watch(self.wake.set))
+            watches = [tasks.create_task(x.watch(self.wake.set)) for x in (self.pool, self.volumes)]
             await self._take_steps()
-            watch.cancel()
+            for watch in watches:
+                watch.cancel()
 
     async def _take_steps(self) -> None:
         while not self.is_down:

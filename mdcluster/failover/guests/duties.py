@@ -1,32 +1,31 @@
-"""The agent's side of a live migration. `core/rules/failover/migration.py` has the safety argument.
+"""Tells libvirt's hook this host's share, admits arriving guests, and confirms each turn.
 
-The writer gives each holder a duty for each turn. The agent saves its progress before it sends or
-admits a guest, so that the next agent can finish the work. The agent confirms a turn only when all
-of this is true:
+`core/rules/failover/moves.py` has the safety argument. The agent saves its progress before it
+admits a guest, so that the next agent can finish the work. It confirms a turn only when all of this
+is true:
 
-* Any migration that the agent has begun has ended, and the guest is either here or forgotten.
+* The hook refuses each guest that is not placed here, and no start of one is under way.
 * Unless the duty is `RECEIVE`, no guest is admitted, and each copy that was never resumed has been
   killed.
-* Unless the duty is `ALONE`, the hook refuses every start, and no start is under way. This
-  host also holds LVM's locks of the volume groups (`host/lvm_locks.py`).
+* Each migration that this host has begun has ended, and the guest is either here or forgotten
+  (`handover.py`).
+* This host holds LVM's locks, unless it may change the volume groups (`parts/volumes.py`).
 """
 
 import logging
-from collections.abc import Mapping, Sequence
-from functools import partial
-from typing import Any
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from mdcluster.core.model.failover import Duty, GuestState
+from mdcluster.core.model.failover import Duty
 from mdcluster.failover.guests import obstacles
-from mdcluster.failover.guests.notes import GuestKeeper, assignment_of
+from mdcluster.failover.guests.domain import GuestError
+from mdcluster.failover.guests.notes import WITH_QEMU, GuestKeeper, notes_of, save_duty
 from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.processes import GuestProcesses
-from mdcluster.failover.guests.sending import GuestMigration, MigrationResult, Place
 from mdcluster.failover.guests.virsh import State, Virsh, VirshError
-from mdcluster.failover.host.commands import Commands
+from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host.host import Host
-from mdcluster.failover.host.lvm_locks import groups_of
-from mdcluster.failover.model.records import Assignment, DutyProgress
+from mdcluster.failover.model.guests import GuestObstacle
+from mdcluster.failover.model.records import Assignment, DutyProgress, GuestProgress
 
 log = logging.getLogger("mdcluster.daemon")
 
@@ -35,162 +34,132 @@ class Duties:
     def __init__(
         self,
         host: Host,
-        commands: Commands,
         keeper: GuestKeeper,
         libvirt: tuple[Virsh, GuestProcesses],
+        volumes: GuestVolumes,
     ) -> None:
-        self._host, self._commands, self._keeper = host, commands, keeper
-        self._virsh, self._processes = self._libvirt = libvirt
+        self._keeper, self._volumes = keeper, volumes
+        self._virsh, self._processes = libvirt
         self._permits = Permits(host.mailbox.directory)
-
-    @property
-    def assignment(self) -> Assignment:
-        return assignment_of(self._host, self._keeper)
 
     @property
     def _saved(self) -> DutyProgress:
         return self._keeper.progress.duty
 
     @property
-    def _guests(self) -> Sequence[str]:
-        return self._keeper.progress.guest_names
+    def _uuids(self) -> Mapping[str, str]:
+        return self._keeper.progress.uuids
 
-    def _save(self, **changes: Any) -> None:
-        if (changed := self._saved._replace(**changes)) != self._saved:
-            self._keeper.record(duty=changed)
+    @property
+    def _arrays(self) -> tuple[str, ...]:
+        return self._keeper.progress.job.spec.arrays
 
-    async def end_earlier(self, assignment: Assignment) -> None:
-        """Clean up after this host's earlier tasks in a live migration, before it begins
-        `assignment`.
+    # --- starts --------------------------------------------------------------------------------
 
-        Settle an interrupted migration. As far as the new task requires, withdraw the permits with
-        which libvirt's hook lets guests start or arrive, and kill the arrived guests that were
-        never resumed. Raise `VirshError` if libvirt prevents that.
-        """
-        if assignment.duty is not Duty.ALONE:
-            arrays = self._keeper.progress.job.spec.arrays
-            for array in arrays:
+    def withdraw_permits(self, assignment: Assignment) -> None:
+        """Have the hook refuse each start that `assignment` does not allow."""
+        if not assignment.may_change:
+            for array in self._arrays:
                 self._permits.give(array, GuestMark.SHARED)
-            self._permits.withdraw(arrays, GuestMark.TAKES_GUESTS)
-            self._permits.withdraw(self._guests, GuestMark.MAY_START)
-        if self._saved.guest:
-            guest = self._saved.guest
-            result = await self._transfer().recover()
-            is_broken_off = result.place is Place.HERE and assignment.duty is Duty.SEND
-            error = f"the migration of {guest} was interrupted" if is_broken_off else result.error
-            self._end_transfer(result._replace(error=error), assignment)
-        if assignment.duty is not Duty.RECEIVE:
-            await self._kill_arrivals()
+            self._permits.withdraw(self._arrays, GuestMark.TAKES_GUESTS)
+        others = {x: uuid for x, uuid in self._uuids.items() if not assignment.is_placed(uuid)}
+        self._permits.withdraw_starts(others)
 
-    async def carry_out(self, assignment: Assignment) -> None:
-        """Do this host's task in a live migration, such as to send or admit the guests. Then save
-        the task's number (`assignment.turn`), which tells the writer that it is done.
+    def admit_new_guests(self, *, is_fixed: bool) -> None:
+        """A guest that could not join the pool would be neither frozen nor taken over."""
+        self._permits.withdraw(self._arrays, GuestMark.SHARED)
+        if not is_fixed:
+            save_duty(self._keeper, is_adding=True)
+            for array in self._arrays:
+                self._permits.give(array, GuestMark.TAKES_GUESTS)
 
-        For `SEND`, this returns only when the guests have left, or the sending has failed or been
-        called off.
-        """
-        if assignment.duty is not Duty.ALONE and not await self._lock_volume_groups():
-            return
-        if assignment.duty is Duty.RECEIVE:
-            self._save(is_admitting=True)
-            for guest in self._guests:
-                self._permits.give(guest, GuestMark.MAY_ARRIVE)
-        if assignment.turn == self._saved.turn:
-            return
-        error = ""
-        if assignment.duty is Duty.SEND:
-            await self._send_all(assignment)
-            error = self._saved.error if self._saved.turn == assignment.turn else ""
-        elif assignment.duty is Duty.SHARE:
-            if any(one.is_starting for one in (await self._states()).values()):
+    # --- confirming ----------------------------------------------------------------------------
+
+    async def confirm(self, assignment: Assignment, errors: Iterable[str]) -> None:
+        """Save the turn, which tells the writer that the duty is done. Do nothing while a guest
+        that is not placed here is starting, or has started or ended without being noticed."""
+        others = {x for x, uuid in self._uuids.items() if not assignment.is_placed(uuid)}
+        states, notes = await self._virsh.states() if others else {}, notes_of(self._keeper)
+        for guest in (states.keys() & others) - self._arrivals(states):
+            known = notes.get(guest, GuestProgress(guest))
+            is_noted = (
+                known.is_home if self._processes.is_running(guest) else known.state not in WITH_QEMU
+            )
+            is_moving = assignment.is_moving(known.uuid or self._uuids.get(guest, ""))
+            if states[guest].is_starting or (is_moving and not is_noted):
                 return
-            if assignment.peer:
-                progress = self._keeper.progress
-                error = await obstacles.of_sharing(self._host, self._commands, progress) or ""
-        self._save(turn=assignment.turn, error=error, step="")
+        await self.admit(assignment)
+        error = obstacles.summary(filter(None, (*errors, *self._host_errors(assignment))))
+        is_adding = self._saved.is_adding and assignment.may_change
+        save_duty(self._keeper, turn=assignment.turn, error=error or "", is_adding=is_adding)
 
-    async def _lock_volume_groups(self) -> bool:
-        progress, host = self._keeper.progress, self._host
-        groups = () if progress.setup.is_embedded else groups_of(progress.job.spec)
-        return all([await host.lvm_locks.take(self._commands.run, host.root, x) for x in groups])
-
-    async def _states(self) -> Mapping[str, State]:
-        states = await self._virsh.states()
-        return {guest: states[guest] for guest in self._guests if guest in states}
+    def _host_errors(self, assignment: Assignment) -> Iterator[str | None]:
+        yield self._volumes.error
+        if assignment.peer and not assignment.share:
+            yield self._volumes.sharing_obstacle()
+        for known in self._keeper.progress.guests if assignment.duty is Duty.YIELD else ():
+            is_here = assignment.is_placed(known.uuid) or known.is_home
+            if is_here and (anchor := self._volumes.anchor(known.name)):
+                yield f"{known.name} must stay on the owner, because {anchor}"
 
     # --- receiving -----------------------------------------------------------------------------
 
-    def arrivals(self, states: Mapping[str, State]) -> set[str]:
-        """Return the guests that are migrating here, or have arrived and were never resumed."""
-        if not self._saved.is_admitting:
-            return set()
-        live = (GuestState.RUNNING, GuestState.IO_ERROR)
-        own = {one.name for one in self._keeper.progress.guests if one.state in live}
-        return {x for x, state in states.items() if state.is_active and not state.has_run} - own
+    def _expected(self, assignment: Assignment) -> list[str]:
+        is_receiving = assignment.duty is Duty.RECEIVE and not assignment.is_cold
+        return [x for x, uuid in self._uuids.items() if is_receiving and assignment.is_moving(uuid)]
 
-    async def _kill_arrivals(self) -> None:
+    async def admit(self, assignment: Assignment) -> None:
+        """Let the moving guests arrive. One whose volumes cannot be mapped stays behind."""
+        refused = list[GuestObstacle]()
+        for guest in self._expected(assignment):
+            if self._permits.has(guest, GuestMark.MAY_ARRIVE, uuid := self._uuids.get(guest, "")):
+                continue
+            try:
+                await self._volumes.prepare_arrival(uuid)
+            except GuestError as error:
+                refused.append(GuestObstacle(guest, f"{guest} cannot have its disks: {error}"))
+                continue
+            if not self._saved.has_admitted(guest):
+                save_duty(self._keeper, is_admitting=True, admitted=(*self._saved.admitted, guest))
+            self._permits.give(guest, GuestMark.MAY_ARRIVE, uuid)
+        save_duty(self._keeper, refused=(*refused,))
+
+    def _arrivals(self, states: Mapping[str, State]) -> set[str]:
+        """Return the guests that are migrating here, or have arrived and were never resumed."""
+        own = {one.name for one in self._keeper.progress.guests if one.state in WITH_QEMU}
+        waiting = (x for x, state in states.items() if state.is_active and not state.has_run)
+        return {x for x in waiting if x in self._uuids and self._saved.has_admitted(x)} - own
+
+    def note_arrived(
+        self, assignment: Assignment, states: Mapping[str, State], skipped: Collection[str]
+    ) -> set[str]:
+        """Give each moving guest that has run here a record, and return their names."""
+        active = {x for x, state in states.items() if state.is_active} - self._arrivals(states)
+        found = {
+            guest: GuestProgress(guest, uuid=uuid)
+            for guest, uuid in self._uuids.items()
+            if guest in active and guest not in skipped and assignment.is_moving(uuid)
+        }
+        self._keeper.note_guests((*(found | notes_of(self._keeper)).values(),))
+        return {*found}
+
+    async def end_arrivals(self, assignment: Assignment) -> None:
+        """Kill the copies that `assignment` no longer expects, unless they have been resumed.
+
+        Raise `VirshError` if libvirt prevents that.
+        """
         if not self._saved.is_admitting:
             return
-        self._permits.end_arrivals(self._guests)
-        for guest in sorted(self.arrivals(await self._states())):
-            log.warning("guest %s: its copy here was never resumed, and is killed", guest)
-            self._processes.kill([guest])
-            try:
-                await self._virsh.destroy(guest)  # libvirt may be about to start its QEMU.
-            except VirshError:
-                if guest in self.arrivals(await self._states()):
-                    raise
-        self._save(is_admitting=False)
-
-    # --- sending -------------------------------------------------------------------------------
-
-    async def _send_all(self, assignment: Assignment) -> None:
-        states = {x: state for x, state in (await self._states()).items() if state.is_active}
-        progress, peer = self._keeper.progress, assignment.peer
-        if problem := await obstacles.of_guests(self._host, self._commands, progress, peer):
-            self._save(turn=assignment.turn, error=problem)
-        for number, guest in enumerate(states, 1):
-            if self._saved.turn == assignment.turn or self.assignment != assignment:
-                break
-            if not self._processes.is_running(guest):
-                continue
-            step = f"migrating {guest} to {assignment.peer} ({number} of {len(states)})"
-            self._save(guest=guest, peer=assignment.peer, step=step)
-            log.info("guest %s: migrating to %s", guest, assignment.peer)
-            on_progress = partial(self._show_progress, step)
-            self._end_transfer(
-                await self._transfer().run(lambda: self.assignment == assignment, on_progress),
-                assignment,
-            )
-
-    def _show_progress(self, step: str, percent: int) -> None:
-        self._save(step=f"{step}, {percent} %" if percent else step)
-
-    def _transfer(self) -> GuestMigration:
-        def may_resume() -> bool:
-            return self.assignment.duty is not Duty.ALONE
-
-        route = self._saved.guest, self._saved.peer
-        return GuestMigration(self._host.now_ms, self._commands, self._libvirt, route, may_resume)
-
-    def _end_transfer(self, result: MigrationResult, assignment: Assignment) -> None:
-        """Record the result of one guest's migration, and forget the guest if it has left.
-
-        A failure to send also marks the task (`assignment`) as ended in the same write, so that a
-        restarted agent does not try it again.
-        """
-        guest = self._saved.guest
-        if result.place is Place.THERE:
-            self._keeper.note_guests(
-                tuple(one for one in self._keeper.progress.guests if one.name != guest)
-            )
-            if result.error:
-                result = result._replace(error=f"{result.error}; it starts afresh")
-        if result.error:
-            log.warning("%s", result.error)
-        unresumed = guest if result.place is Place.THERE and result.error else ""
-        ended = {"guest": "", "step": "", "unresumed": unresumed}
-        if result.error and assignment.duty is Duty.SEND:
-            self._save(**ended, turn=assignment.turn, error=result.error)
-        else:
-            self._save(**ended)
+        admitted, expected = self._saved.admitted or (*self._uuids,), self._expected(assignment)
+        if ending := {*admitted} - {*expected}:
+            self._permits.end_arrivals(ending)
+            for guest in sorted(self._arrivals(await self._virsh.states()) & ending):
+                log.warning("guest %s: its copy here was never resumed, and is killed", guest)
+                self._processes.kill([guest])
+                try:
+                    await self._virsh.destroy(guest)  # libvirt may be about to start its QEMU.
+                except VirshError:
+                    if guest in self._arrivals(await self._virsh.states()):
+                        raise
+        kept = tuple(one for one in admitted if one not in ending)
+        save_duty(self._keeper, is_admitting=bool(kept), admitted=kept)

@@ -5,7 +5,7 @@ Huge pages are set aside for the guests that ask for them, so they are counted a
 
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from mdcluster.failover.guests.domain import Domain
@@ -22,19 +22,38 @@ def shortfall(files: LibvirtFiles, domains: Iterable[Domain]) -> str | None:
 
     A guest that already runs on this host needs no further memory.
     """
-    started = (guest for guest in files.started_guests() if find_qemu(files, guest))
-    running = {one.name: one for one in map(files.live_domain, started) if one}
+    running = _running(files)
     wanted = [one for one in {x.name: x for x in domains}.values() if one.name not in running]
-    table = read_attribute(files.root, "proc/meminfo")
-    host_kib = {name: int(kib) for name, kib in re.findall(r"(\w+): *(\d+) kB", table)}
+    host_kib = _host_kib(files)
     if lack := _huge_page_shortfall(files, wanted, host_kib.get("Hugepagesize", 0)):
         return lack
     total_kib, needed_kib = host_kib.get("MemTotal"), sum(map(_ordinary_kib, wanted))
     if not (total_kib and needed_kib):
         return None
-    reserve_kib = min(round(total_kib * RESERVE_SHARE), RESERVE_MAX_KIB)
     used_kib = host_kib.get("Hugetlb", 0) + sum(map(_ordinary_kib, running.values()))
-    return _lack("memory", needed_kib, total_kib - reserve_kib - used_kib)
+    return _lack("memory", needed_kib, _usable_kib(total_kib) - used_kib)
+
+
+def for_failovers_mib(files: LibvirtFiles, uuids: Collection[str]) -> int:
+    """Return the memory that the host has for the guests in `uuids`, or 0 if that is unknown."""
+    if not (total_kib := _host_kib(files).get("MemTotal")):
+        return 0
+    others_kib = sum(x.memory_kib for x in _running(files).values() if x.uuid not in uuids)
+    return max((_usable_kib(total_kib) - others_kib) // 1024, 1)
+
+
+def _usable_kib(total_kib: int) -> int:
+    return total_kib - min(round(total_kib * RESERVE_SHARE), RESERVE_MAX_KIB)
+
+
+def _running(files: LibvirtFiles) -> dict[str, Domain]:
+    started = (guest for guest in files.started_guests() if find_qemu(files, guest))
+    return {one.name: one for one in map(files.live_domain, started) if one}
+
+
+def _host_kib(files: LibvirtFiles) -> dict[str, int]:
+    table = read_attribute(files.root, "proc/meminfo")
+    return {name: int(kib) for name, kib in re.findall(r"(\w+): *(\d+) kB", table)}
 
 
 def _ordinary_kib(domain: Domain) -> int:

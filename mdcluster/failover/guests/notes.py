@@ -1,13 +1,15 @@
 """The agent's saved record of each guest on this host."""
 
 import logging
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
-from mdcluster.core.model.failover import Duty
+from mdcluster.core.model.failover import Duty, GuestState
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.records import Assignment, GuestProgress, Progress
 
 log = logging.getLogger("mdcluster.daemon")
+
+WITH_QEMU: Final = (GuestState.RUNNING, GuestState.IO_ERROR)
 
 
 class GuestKeeper(Protocol):
@@ -25,7 +27,7 @@ class GuestKeeper(Protocol):
 
 
 def assignment_of(host: Host, keeper: GuestKeeper) -> Assignment:
-    """Return this host's task in a live migration, from the daemon's latest order for the failover.
+    """Return this host's share and duty, from the daemon's latest order for the failover.
 
     Without an order, the duty is `SHARE`: to keep the guests and start none. The orders are read
     anew each time, since a step can take minutes.
@@ -33,6 +35,12 @@ def assignment_of(host: Host, keeper: GuestKeeper) -> Assignment:
     progress = keeper.progress
     orders = (one.assignment for one in host.mailbox.plan().jobs if one[:2] == progress.job[:2])
     return next(orders, Assignment(progress.duty.turn, Duty.SHARE))
+
+
+def save_duty(keeper: GuestKeeper, **changes: Any) -> None:
+    """Change the record of this host's duty. Raise `PartError` if it cannot be saved."""
+    if (changed := keeper.progress.duty._replace(**changes)) != keeper.progress.duty:
+        keeper.record(duty=changed)
 
 
 def notes_of(keeper: GuestKeeper) -> dict[str, GuestProgress]:

@@ -1,14 +1,10 @@
-"""The reasons why a failover's guests cannot migrate live.
+"""The reasons why some of a failover's guests cannot migrate live."""
 
-All guests are examined before the first one leaves, since a later refusal would split them.
-"""
-
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
 from xml.etree import ElementTree
 
-from mdcluster.core.model.failover import LayerKind
 from mdcluster.failover.guests import checks, cpus, migratable
 from mdcluster.failover.guests.domain import Domain, GuestError, SourceKind
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
@@ -17,9 +13,8 @@ from mdcluster.failover.guests.sending import GuestJob, job_of, uri_of
 from mdcluster.failover.guests.virsh import State, Virsh, VirshError, command
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
+from mdcluster.failover.model.guests import GuestObstacle, MoveOutlook
 from mdcluster.failover.model.records import Blocker, Progress, Spec
-from mdcluster.failover.parts.layers import VolumeGroup, devices_of
-from mdcluster.failover.parts.part import PartError
 from mdcluster.scheduling.workers import IoTimeoutError
 
 PROGRAM_OBSTACLE: Final = "[failover] start_program cannot run on two hosts"
@@ -32,85 +27,65 @@ _JOB_LABELS: Final = {
 }
 
 
-async def of_sharing(host: Host, commands: Commands, progress: Progress) -> str | None:
-    """Return why the failover of `progress` cannot be started on a second host for a live
-    migration, or None.
-
-    The obstacles are a `[failover] start_program`, which cannot run on two hosts at once, a failure
-    of LVM, and any logical volume that is not a plain linear or striped one.
-    """
-    spec, setup = progress.job.spec, progress.setup
-    if setup.start_program:
-        return PROGRAM_OBSTACLE
-    for layer in () if setup.is_embedded else spec.layers:
-        if layer.kind is not LayerKind.LVM:
-            continue
-        volumes = VolumeGroup(commands, devices_of(host, setup, spec), layer.name)
-        try:
-            found = await volumes.unshareable()
-        except (PartError, OSError) as error:
-            return str(error)
-        if found:
-            kind = "a linear or striped volume without snapshots"
-            return f"{layer.name}/{found[0]} cannot be active on two hosts, since it is not {kind}"
-    return None
+def of_state(guest: str, state: State) -> str | None:
+    """A paused guest cannot migrate, because the migration would resume it."""
+    return f"the guest {guest} is paused" if state.is_active and not state.is_running else None
 
 
-def of_states(states: Mapping[str, State]) -> str | None:
-    """Return a sentence that names a paused guest, or None if no guest is paused.
-
-    A paused guest prevents a migration, because the migration would resume it.
-    """
-    paused = [guest for guest, state in states.items() if state.is_active and not state.is_running]
-    return f"the guest {paused[0]} is paused" if paused else None
-
-
-async def of_move(host: Host, commands: Commands, progress: Progress, peer: str) -> str | None:
-    """Return why a live migration to `peer` would fail for the guests of the failover that
-    `progress` records, or None. This changes nothing."""
-    return await of_sharing(host, commands, progress) or await of_guests(
-        host, commands, progress, peer
-    )
-
-
-async def of_guests(host: Host, commands: Commands, progress: Progress, peer: str) -> str | None:
-    """Return what in the failover's running guests, or in libvirt on `peer`, would make their
-    migration fail or harm them, or None. `of_arrival` examines the files of `peer`."""
-    setup, spec = progress.setup, progress.job.spec
+async def of_departure(
+    host: Host,
+    commands: Commands,
+    progress: Progress,
+    move: tuple[Iterable[str], str],
+    anchor_of: Callable[[str], str | None],
+) -> MoveOutlook:
+    """Return what in the running guests, or in libvirt on the peer, would make their migration fail
+    or harm them. `move` has the guests and the peer. `of_arrival` examines the peer's files."""
+    (guests, peer), setup, spec = move, progress.setup, progress.job.spec
     here = Virsh(commands.run, setup.virsh_program)
     there = Virsh(commands.run, setup.virsh_program, uri_of(peer))
-    files = LibvirtFiles(host.root / setup.libvirt_root.lstrip("/"))
+    files, found = LibvirtFiles(host.root / setup.libvirt_root.lstrip("/")), list[GuestObstacle]()
     try:
-        states = await here.states()
-        own = {x: states[x] for x in progress.guest_names if x in states and states[x].is_active}
-        if (problem := of_states(own)) or not own:
-            return problem
+        states, names = await here.states(), progress.guest_names
+        if not (own := [x for x in guests if x in names and x in states and states[x].is_active]):
+            return MoveOutlook()
+        for guest in own:
+            if paused := of_state(guest, states[guest]):
+                found.append(GuestObstacle(guest, paused))
+            if anchor := anchor_of(guest):
+                found.append(GuestObstacle(guest, f"{guest} cannot migrate, because {anchor}"))
         read = partial(_running, files, own, spec)
         key = f"the running guests of {spec.name}"
-        domains, found = await host.check_threads.run(key, _FILES_DEADLINE_MS, read)
-        found += [text async for text in _jobs(here, domains)]
+        domains, of_files = await host.check_threads.run(key, _FILES_DEADLINE_MS, read)
+        found += [*of_files, *[one async for one in _jobs(here, domains)]]
         try:
             await there.states()
         except VirshError as error:
-            return f"root on {setup.node} does not reach libvirt on {peer} by ssh: {error}"
-        return summary([*found, *await of_target(here, there, peer, domains)])
+            cause = f"root on {setup.node} does not reach libvirt on {peer} by ssh: {error}"
+            return MoveOutlook(cause, (*found,))
+        # One question for all guests saves most of the calls through ssh.
+        for domain in domains if await of_target(here, there, peer, domains) else ():
+            texts = await of_target(here, there, peer, [domain])
+            found += (GuestObstacle(domain.name, text) for text in texts)
     except (GuestError, OSError, IoTimeoutError) as error:
-        return str(error)
+        return MoveOutlook(str(error))
+    return MoveOutlook(guests=(*found,))
 
 
 def _running(
     files: LibvirtFiles, guests: Iterable[str], spec: Spec
-) -> tuple[list[Domain], list[str]]:
+) -> tuple[list[Domain], list[GuestObstacle]]:
     """Return the guests as they run now, and the obstacles in their files."""
-    domains, found = [*filter(None, map(files.live_domain, guests))], list[str]()
+    domains, found = [*filter(None, map(files.live_domain, guests))], list[GuestObstacle]()
     for domain in domains:
-        found += migratable.obstacles(files, domain)
         problems = checks.storage_problems(domain, spec, files)
-        found += (one.text for one in problems if isinstance(one, Blocker))
+        blockers = (one.text for one in problems if isinstance(one, Blocker))
+        texts = *migratable.obstacles(files, domain), *blockers
+        found += (GuestObstacle(domain.name, text) for text in texts)
     return domains, found
 
 
-async def _jobs(virsh: Virsh, domains: Sequence[Domain]) -> AsyncIterator[str]:
+async def _jobs(virsh: Virsh, domains: Sequence[Domain]) -> AsyncIterator[GuestObstacle]:
     for domain in domains:
         try:
             job = job_of(await virsh.call("domjobinfo", "--domain", domain.uuid))
@@ -120,7 +95,8 @@ async def _jobs(virsh: Virsh, domains: Sequence[Domain]) -> AsyncIterator[str]:
             continue  # The guest has just ended.
         if job:
             see = command("domjobinfo", domain.name, domain.uuid)
-            yield f"{domain.name} is busy with {_JOB_LABELS[job]}; wait for its end, and see {see}"
+            cause = f"{domain.name} is busy with {_JOB_LABELS[job]}"
+            yield GuestObstacle(domain.name, f"{cause}; wait for its end, and see {see}")
 
 
 async def of_target(here: Virsh, there: Virsh, peer: str, domains: Sequence[Domain]) -> list[str]:
@@ -159,3 +135,7 @@ def summary(found: Iterable[str]) -> str | None:
     texts = [*dict.fromkeys(found)]
     more = [f"{len(texts) - _NAMED_MAX} more"] if len(texts) > _NAMED_MAX else []
     return "; ".join([*texts[:_NAMED_MAX], *more]) or None
+
+
+def as_text(outlook: MoveOutlook) -> str | None:
+    return summary(filter(None, (outlook.obstacle, *(one.text for one in outlook.guests))))

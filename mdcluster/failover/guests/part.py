@@ -6,22 +6,24 @@
   no other program has killed its QEMU.
 * While libvirtd does not answer, nothing is concluded about a guest that has run.
 * One guest's trouble moves nothing. The part fails only if no guest runs, although some should.
-* While another host has the arrays too, the guests are only watched, and moved by `duties.py`.
+* Only the guests that are placed on this host start. Moving ones are watched, while `duties.py`
+  admits them or `handover.py` sends them.
 """
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from mdcluster.core.model.failover import Action, Duty, GuestState, ServiceState
+from mdcluster.core.model.failover import Action, GuestState, ServiceState
 from mdcluster.failover.guests import checks, last_stop, memory
 from mdcluster.failover.guests.bundles import Bundle
 from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
 from mdcluster.failover.guests.duties import Duties
-from mdcluster.failover.guests.notes import GuestKeeper, note, notes_of
+from mdcluster.failover.guests.handover import Handover, side_by_side
+from mdcluster.failover.guests.notes import WITH_QEMU, GuestKeeper, assignment_of, note, notes_of
 from mdcluster.failover.guests.packing import writable_disks
 from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.pool import Pool, newly_named
@@ -29,6 +31,7 @@ from mdcluster.failover.guests.processes import GuestProcesses
 from mdcluster.failover.guests.reactions import Reaction, reaction_to, recent_crashes
 from mdcluster.failover.guests.stalls import GuestStalls
 from mdcluster.failover.guests.virsh import (
+    POWER_BUTTON_MS,
     START_S,
     GuestCondition,
     Virsh,
@@ -36,11 +39,11 @@ from mdcluster.failover.guests.virsh import (
     as_file,
     condition_of,
 )
+from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.records import Assignment, GuestProgress
-from mdcluster.failover.parts.layers import activate_volumes
 from mdcluster.failover.parts.part import PartError, ServicePart
 
 log = logging.getLogger("mdcluster.daemon")
@@ -48,8 +51,10 @@ log = logging.getLogger("mdcluster.daemon")
 POLL_S: Final = 0.05
 RETRY_MS: Final = 15_000
 """The delay before libvirt is asked again to start a guest."""
-POWER_BUTTON_MS: Final = 5000
-"""The time between two requests that a guest shut down. A guest ignores them while it boots."""
+STARTS_MAX: Final = 4
+"""How many guests start side by side."""
+WATCH_S: Final = 5.0
+"""The longest time between two looks at the other guests, while some are sent."""
 ORDER_WAIT_MS: Final = 3000
 """How long `Guests.start` waits for the daemon's `PoolOrder`. After that, the run's slower polls
 wait for the order."""
@@ -57,7 +62,6 @@ LAST_QUERY_S: Final = 5.0
 """How long a stop waits for libvirt to report the guests' states. The wait is short, because a
 host's shutdown stops libvirtd before the daemon."""
 KILL_WAIT_MS: Final = 3000
-_WITH_QEMU: Final = (GuestState.RUNNING, GuestState.IO_ERROR)
 
 
 def _log_hint(guest: str) -> str:
@@ -65,16 +69,21 @@ def _log_hint(guest: str) -> str:
 
 
 class Guests(ServicePart):
-    def __init__(self, host: Host, commands: Commands, keeper: GuestKeeper, pool: Pool) -> None:
+    def __init__(
+        self, host: Host, commands: Commands, keeper: GuestKeeper, pool: Pool, volumes: GuestVolumes
+    ) -> None:
         """`keeper` saves the guests' state."""
         self._host, self._commands, self._keeper, self._pool = host, commands, keeper, pool
-        self._files = pool.files
+        self._files, self._volumes = pool.files, volumes
         self._virsh = Virsh(commands.run, keeper.progress.setup.virsh_program)
         self._processes = GuestProcesses(host, self._files)
         self._permits = Permits(host.mailbox.directory)
-        self._duties = Duties(host, commands, keeper, (self._virsh, self._processes))
+        libvirt = self._virsh, self._processes
+        self._duties = Duties(host, keeper, libvirt, volumes)
+        self._handover = Handover(host, commands, keeper, libvirt, volumes)
         self._stalls = GuestStalls(keeper, host.now_ms)
-        self._is_alone = True
+        self._preparing = asyncio.Lock()
+        self._booting: dict[str, Domain] = {}
         self._has_stored = self._is_killed = False
 
     # --- the guests and their saved state ----------------------------------------------------
@@ -90,6 +99,10 @@ class Guests(ServicePart):
     @property
     def _arrays(self) -> Sequence[str]:
         return self._keeper.progress.job.spec.arrays
+
+    @property
+    def _assignment(self) -> Assignment:
+        return assignment_of(self._host, self._keeper)
 
     def _note(self, guest: str, **changes: Any) -> None:
         note(self._keeper, guest, **changes)
@@ -110,66 +123,116 @@ class Guests(ServicePart):
                 self._note(guest, state=GuestState.UNSTARTED, detail="", crashes=0, tried_ms=0)
 
     async def is_up(self) -> bool:
-        assignment = self._duties.assignment
-        self._is_alone = assignment.duty is Duty.ALONE
-        try:
-            await self._duties.end_earlier(assignment)
-            if assignment.turn != self._keeper.progress.duty.turn:
-                await self.start()
-            if order := await self._pool.follow():
-                await self._pool.remove_leftovers(self._virsh, order)
-            may_start = order is not None and order.turn == assignment.turn
-            # The notes that an agent of release 0.9 has left show no guest as at home.
-            notes = self._known.values()
-            if not (may_start or any(one.is_home or one.state in _WITH_QEMU for one in notes)):
-                return self._without_area()
-            if not self._is_alone:
-                return await self._share(assignment)
-            await self._duties.carry_out(assignment)
-            # A guest that joins during the query may be missing from its answer.
-            guests = [x for x in self._keeper.progress.pool or self._guests if x in self._known]
-            states = await self._virsh.states()
-        except VirshError as error:
-            return self._without_libvirt(error, assignment)
+        while True:
+            assignment = self._assignment
+            try:
+                await self._end_earlier(assignment)
+                if assignment.turn != self._keeper.progress.duty.turn:
+                    await self.start()
+                if not await self._watch(assignment):
+                    return False
+                if not (guests := self._handover.due(assignment)):
+                    await self._confirm(assignment)
+                    break
+            except VirshError as error:
+                return self._without_libvirt(error, assignment)
+            if not self._handover.may_begin(assignment):
+                break
+            await self._send(assignment, guests)
+        self._require_some_guest(assignment)
+        return True
+
+    async def _end_earlier(self, assignment: Assignment) -> None:
+        self._duties.withdraw_permits(assignment)
+        await self._handover.settle(assignment)
+        await self._duties.end_arrivals(assignment)
+
+    async def _watch(self, assignment: Assignment, skipped: Collection[str] = ()) -> bool:
+        """Record the conditions of the guests on this host, and start those that are due.
+
+        Return False if none can start yet, or if one has ended while the host is shutting down.
+        """
+        order = await self._pool.follow()
+        order = order if order and order.turn == assignment.turn else None
+        await self._volumes.follow(assignment)
+        if order:
+            await self._pool.remove_leftovers(self._virsh, order)
+        for guest in await self._pool.second_copies(self._assignment):
+            log.error("guest %s: it is killed, because it belongs on another host", guest)
+            self._processes.kill([guest])
+        # The notes that an agent of release 0.9 has left show no guest as at home.
+        if not (order or any(x.is_home or x.state in WITH_QEMU for x in self._known.values())):
+            return self._without_area()
+        # A guest that joins during the query may be missing from its answer.
+        noted, states = {*self._known}, await self._virsh.states()
         self.outage = ""
         self._stalls.on_states(states)
+        noted |= self._duties.note_arrived(assignment, states, skipped)
         conditions = {guest: condition_of(*state) for guest, state in states.items()}
-        for guest in guests:
-            is_home = guest in self._known and self._known[guest].is_home
-            if not await self._tend(guest, conditions, may_start=may_start or is_home):
-                return False
-        if order and may_start:
-            self._admit_new_guests(is_fixed=order.is_fixed)
+        reactions = dict[GuestProgress, Reaction]()
+        for guest in self._keeper.progress.pool or self._guests:
+            if guest in noted and guest not in skipped and (known := self._known.get(guest)):
+                if (reaction := await self._tend(known, conditions, assignment)) is None:
+                    return False
+                if assignment.is_placed(known.uuid) and (order or known.is_home):
+                    reactions[known] = reaction
+        await self._act_on_all(reactions, conditions)
+        if order and assignment.may_change:
+            self._duties.admit_new_guests(is_fixed=order.is_fixed)
         if not self._has_stored:  # Once the failover runs, a takeover must find its guests.
             await self._pool.follow()
             await self._until_stored()
         self.step, self._has_stored = "", True
-        self._require_some_guest()
         return True
 
-    async def _share(self, assignment: Assignment) -> bool:
-        """Watch the guests on this host during a live migration, and do this host's task in it
-        (`assignment`), such as to send or admit them.
+    async def _send(self, assignment: Assignment, guests: Sequence[str]) -> None:
+        """Hand the guests over, and keep watching the others."""
+        sending = asyncio.create_task(self._handover.run(assignment, guests))
+        seen, seen_ms = self._news(), self._host.now_ms()
+        try:
+            while not (await asyncio.wait([sending], timeout=4 * POLL_S))[0]:
+                if self._news() == seen and self._host.now_ms() - seen_ms < WATCH_S * 1000:
+                    continue
+                seen, seen_ms, current = self._news(), self._host.now_ms(), self._assignment
+                self._duties.withdraw_permits(current)
+                try:
+                    await self._watch(current, guests)
+                except VirshError as error:
+                    self._stalls.on_silence(str(error), self._processes.is_running)
+                except PartError as error:  # The next poll after the sending reports it.
+                    log.warning("%s", error)
+        finally:
+            sending.cancel()
+            await asyncio.wait([sending])
+        sending.result()
 
-        A guest that crashes is not restarted until this host alone has the arrays again. Return
-        False if a guest has ended while the host is shutting down.
-        """
-        states = await self._virsh.states()
-        self.step = self.outage = ""
-        self._stalls.on_states(states)
-        active = {x for x, state in states.items() if state.is_active}
-        here = (self._known.keys() | active) - self._duties.arrivals(states)
-        conditions = {guest: condition_of(*state) for guest, state in states.items()}
-        for guest in (one for one in self._guests if one in here):
-            if guest not in self._known:
-                self._keeper.note_guests((*self._known.values(), GuestProgress(guest)))
-            if not await self._tend(guest, conditions, may_start=False):
-                return False
-        if assignment.turn != self._keeper.progress.duty.turn:
-            await self._pool.follow()
+    def _news(self) -> object:
+        """Return a value that changes when the guests that stay here may need attention."""
+        order, assignment = self._pool.order, self._assignment
+        staying = (x for x in self._known.values() if assignment.is_placed(x.uuid))
+        running = {one.name for one in staying if self._processes.is_running(one.name)}
+        return assignment, order and order.turn, running
+
+    async def _confirm(self, assignment: Assignment) -> None:
+        """Give up the moving guests that have ended, and tell the writer that the duty is done."""
+        is_due = assignment.turn != self._keeper.progress.duty.turn
+        ended = self._handover.ended(assignment)
+        order = await self._pool.follow() if is_due or ended else None
+        if is_due and not assignment.may_change:
             await self._until_stored()
-        await self._duties.carry_out(assignment)
-        return True
+        await self._pool.release(ended)
+        if not is_due:
+            await self._duties.admit(assignment)
+        # Without a share, the daemon may be too old to read the area.
+        elif order or not assignment.share:
+            if self._volumes.is_settled:
+                await self._duties.confirm(assignment, self._handover.failures(assignment))
+        elif (error := self._area_error()) and await self._volumes.lock():
+            await self._duties.confirm(assignment, [error])
+
+    def _area_error(self) -> str:
+        order = self._pool.order
+        return (order.error or "; ".join(self._keeper.progress.pool_problems)) if order else ""
 
     async def _until_stored(self) -> None:
         await self._pool.wait_until_stored(lambda: not self._is_forced)
@@ -184,7 +247,7 @@ class Guests(ServicePart):
     def _without_libvirt(self, error: VirshError, assignment: Assignment) -> bool:
         """Return whether the part is up although libvirt does not answer. It is while guests that
         it has started still run, unless a migration waits for it."""
-        has_run = any(one.state in _WITH_QEMU or one.tried_ms for one in self._known.values())
+        has_run = any(one.state in WITH_QEMU or one.tried_ms for one in self._known.values())
         is_settled = self._has_stored or self._keeper.progress.state is ServiceState.UP
         if not (has_run or is_settled or self._processes.pids(self._guests)):
             raise PartError(f"no guest can start, because {error}")
@@ -207,7 +270,7 @@ class Guests(ServicePart):
         """
         condition = None if known.is_shadowed else conditions.get(known.name)
         has_ended = condition in (GuestCondition.SHUT_DOWN, GuestCondition.DIED, None)
-        if has_ended and known.state in _WITH_QEMU:
+        if has_ended and known.state in WITH_QEMU:
             stop = await self._last_stop(known.name)
             if stop.is_intended:
                 return GuestCondition.SHUT_DOWN
@@ -228,29 +291,33 @@ class Guests(ServicePart):
         return f"its QEMU has ended unexpectedly; {_log_hint(guest)}"
 
     async def _tend(
-        self, guest: str, conditions: Mapping[str, GuestCondition], *, may_start: bool
-    ) -> bool:
-        """Record the condition that libvirt reports for one guest, and start or restart the guest
-        if that is due.
+        self, known: GuestProgress, conditions: Mapping[str, GuestCondition], assignment: Assignment
+    ) -> Reaction | None:
+        """Record the condition that libvirt reports for one guest, and return what is due.
 
-        Return False if the guest has ended while the host is shutting down.
+        Return None if the guest has ended while the host is shutting down.
         """
-        if (known := self._known.get(guest)) is None:
-            return True
+        guest, is_moving = known.name, assignment.is_moving(known.uuid)
         condition, now_ms = await self._condition(known, conditions), self._host.now_ms()
         reaction = reaction_to(condition, known, now_ms)
+        is_active = reaction in (Reaction.NOTE_RUNNING, Reaction.NOTE_IO_ERROR)
         # libvirt may not have finished the stop of an earlier epoch. Its end is no new shutdown.
         if reaction is Reaction.NOTE_RUNNING and not self._processes.is_running(guest):
-            return True
+            return reaction
         has_ended = reaction in (Reaction.NOTE_OFF, Reaction.RESTART, Reaction.GIVE_UP)
         if has_ended and await self._is_host_shutting_down():
-            return False
-        # On a host that is alone, `Pool` tells a running guest from another one of its name.
-        if reaction is Reaction.NOTE_RUNNING and self._is_alone and not known.is_home:
-            return True
-        if reaction is Reaction.NOTE_RUNNING or (has_ended and known.is_home):
-            self._note(guest, is_home=True)
-            self._permit(guest)
+            return None
+        # Outside a move, `Pool` tells a running guest from another one of its name.
+        if is_active and not (known.is_home or is_moving):
+            return reaction
+        if is_active or (has_ended and known.is_home):
+            self._note(guest, is_home=True, is_away=False)
+            self._permit(known)
+        if known.off_by_ms and has_ended:  # A move has asked for that, and not a user.
+            self._note(guest, state=GuestState.UNSTARTED, detail="", tried_ms=0, off_by_ms=0)
+            return Reaction.RESTART
+        if known.off_by_ms < now_ms and not is_moving:
+            self._note(guest, off_by_ms=0)
         match reaction:
             case Reaction.NOTE_RUNNING:
                 crashes = 0 if known.state is GuestState.CRASHED else recent_crashes(known, now_ms)
@@ -270,35 +337,49 @@ class Guests(ServicePart):
                 log.warning("guest %s: it has crashed, and is restarted: %s", guest, cause)
                 crash = {"crashes": recent_crashes(known, now_ms) + 1, "crash_cause": cause}
                 self._note(guest, state=GuestState.UNSTARTED, detail="", tried_ms=0, **crash)
-        if may_start:
-            await self._act(known, reaction, conditions.get(guest))
-        return True
+        return reaction
+
+    async def _act_on_all(
+        self, reactions: Mapping[GuestProgress, Reaction], seen: Mapping[str, GuestCondition]
+    ) -> None:
+        """The guests that `--guest` lists start first, one after the other."""
+
+        async def act(known: GuestProgress) -> None:
+            await self._act(known, reactions[known], seen.get(known.name))
+
+        listed = self._keeper.progress.job.spec.guests
+        await side_by_side(act, [one for one in reactions if one.name in listed], 1)
+        await side_by_side(act, [one for one in reactions if one.name not in listed], STARTS_MAX)
 
     async def _act(
         self, known: GuestProgress, reaction: Reaction, seen: GuestCondition | None
     ) -> None:
         is_due = not known.tried_ms or self._host.now_ms() - known.tried_ms >= RETRY_MS
         if reaction is Reaction.RESTART or (reaction is Reaction.START and is_due):
-            await self._start(known.name, seen)
+            await self._start(known, seen)
         elif reaction is Reaction.LEAVE:
             with suppress(GuestError):  # The hook then refuses `virsh start`.
-                await self._prepare(known.name)
+                await self._prepare(known)
 
-    async def _start(self, guest: str, seen: GuestCondition | None) -> None:
+    async def _start(self, known: GuestProgress, seen: GuestCondition | None) -> None:
+        guest = known.name
         self.step = f"starting the guest {guest}"
         try:
-            bundle = await self._prepare(guest)
-            if refusal := await self._refusal(bundle, bundle.domain):
-                raise GuestError(refusal)
-            if seen is GuestCondition.PANICKED:
-                await self._virsh.destroy(guest)
-            wanted = [bundle.domain]
-            if lack := await self._pool.in_thread(partial(memory.shortfall, self._files, wanted)):
-                raise GuestError(lack)
-            await self._activate_volumes(bundle.domain)
-            if self._host.lease_left_ms() <= 0:
-                return
-            self._permit(guest)
+            async with self._preparing:  # Each guest must count the memory of those before it.
+                bundle = await self._prepare(known)
+                if refusal := await self._refusal(bundle, bundle.domain):
+                    raise GuestError(refusal)
+                if seen is GuestCondition.PANICKED:
+                    await self._virsh.destroy(guest)
+                wanted = [*self._booting.values(), bundle.domain]
+                lack = await self._pool.in_thread(partial(memory.shortfall, self._files, wanted))
+                if lack:
+                    raise GuestError(lack)
+                await self._volumes.prepare(bundle.domain)
+                is_wanted = self._known.get(guest, known).state is GuestState.UNSTARTED
+                if not (is_wanted and self._host.lease_left_ms() > 0 and self._permit(known)):
+                    return
+                self._booting[guest] = bundle.domain
             self._note(guest, tried_ms=self._host.now_ms(), is_starting=True)
             await self._boot(guest, bundle)
         except GuestError as error:
@@ -306,6 +387,8 @@ class Guests(ServicePart):
             if not is_ours:  # Somebody else may just have started it.
                 self._note(guest, detail=str(error), is_starting=False)
                 return
+        finally:
+            self._booting.pop(guest, None)
         self._note(guest, state=GuestState.RUNNING, detail="", is_starting=False)
 
     async def _boot(self, guest: str, bundle: Bundle) -> None:
@@ -317,14 +400,14 @@ class Guests(ServicePart):
         async with as_file(bundle.running_xml) as path:
             await self._virsh.call("create", "--file", path, deadline_s=START_S)
 
-    async def _prepare(self, guest: str) -> Bundle:
+    async def _prepare(self, known: GuestProgress) -> Bundle:
         """Restore the guest, let libvirt's hook admit a start by hand, and return the bundle.
 
         Such a start uses the definition. If the guest last ran on another host, that must have no
         disk which the guest has since left, and none on that host.
         """
-        bundle = await self._pool.restore(guest, self._virsh)
-        if self._permits.has(guest, GuestMark.MAY_START) or not self._is_alone:
+        bundle = await self._pool.restore(known.name, self._virsh)
+        if self._permits.has(known.name, GuestMark.MAY_START, known.uuid):
             return bundle
         defined = parse_domain(bundle.xml) if bundle.xml else None
         if self._is_author(bundle) or (
@@ -332,23 +415,14 @@ class Guests(ServicePart):
             and writable_disks(defined) <= writable_disks(bundle.domain)
             and not await self._refusal(bundle, defined)
         ):
-            with suppress(GuestError):  # A start then names the disk that is missing.
-                await self._activate_volumes(defined or bundle.domain)
-            self._permit(guest)
+            # Only where LVM keeps the maps current can a start be left to name a missing disk.
+            is_mapped = self._assignment.may_change
+            with suppress(GuestError):
+                await self._volumes.prepare(defined or bundle.domain)
+                is_mapped = True
+            if is_mapped:
+                self._permit(known)
         return bundle
-
-    async def _activate_volumes(self, domain: Domain) -> None:
-        """Activate the guest's logical volumes that the start of their group has skipped."""
-        spec, setup = self._keeper.progress.job.spec, self._keeper.progress.setup
-        if not spec.layers:
-            return
-        find = partial(checks.logical_volumes, self._files, domain, spec)
-        for volume, is_required in (await self._pool.in_thread(find)).items():
-            try:
-                await activate_volumes(self._host, self._commands, setup, spec, [volume])
-            except (PartError, OSError) as error:
-                if is_required:
-                    raise GuestError(str(error)) from None
 
     def _is_author(self, bundle: Bundle) -> bool:
         return bundle.author == self._keeper.progress.setup.node
@@ -360,25 +434,27 @@ class Guests(ServicePart):
             partial(checks.start_refusal, self._files, domain, spec, names, is_author=is_author)
         )
 
-    def _permit(self, guest: str) -> None:
-        if self._is_alone:
-            self._permits.give(guest, GuestMark.MAY_START)
-
-    def _admit_new_guests(self, *, is_fixed: bool) -> None:
-        """A guest that could not join the pool would be neither frozen nor taken over."""
-        self._permits.withdraw(self._arrays, GuestMark.SHARED)
-        for array in () if is_fixed else self._arrays:
-            self._permits.give(array, GuestMark.TAKES_GUESTS)
+    def _permit(self, known: GuestProgress) -> bool:
+        """Let the guest pass libvirt's hook if it is still placed here. Return whether it is."""
+        is_ours = known.name in self._known and self._assignment.is_placed(known.uuid)
+        if is_ours:
+            self._permits.give(known.name, GuestMark.MAY_START, known.uuid)
+        return is_ours
 
     def _revoke(self) -> None:
+        self._volumes.rest()
         self._permits.withdraw(self._arrays, GuestMark.TAKES_GUESTS)
+        self._permits.withdraw_starts(self._keeper.progress.uuids)
         self._permits.revoke(self._guests)
 
-    def _require_some_guest(self) -> None:
+    def _require_some_guest(self, assignment: Assignment) -> None:
         """A guest that a change of the settings names must start, or the change is undone."""
-        guests, named = self._known.values(), newly_named(self._keeper)
-        troubled = [one for one in guests if one.state not in _WITH_QEMU and one.detail]
-        if any(one.state in _WITH_QEMU for one in guests):
+        if any(map(assignment.is_moving, self._keeper.progress.uuids.values())):
+            return
+        notes, named = self._known, newly_named(self._keeper)
+        guests = [notes[x] for x in self._keeper.progress.pool or notes if x in notes]
+        troubled = [one for one in guests if one.state not in WITH_QEMU and one.detail]
+        if any(one.state in WITH_QEMU for one in guests):
             troubled = [one for one in troubled if one.name in named]
         if troubled:
             if troubled[0].name in named:
@@ -445,11 +521,13 @@ class Guests(ServicePart):
     async def _shut_down(self) -> None:
         conditions: dict[str, GuestCondition] = {}
         with suppress(VirshError, PartError):  # The kill at the end of the stop makes up for it.
-            await self._duties.end_earlier(Assignment())
+            await self._handover.settle(Assignment())
+            await self._duties.end_arrivals(Assignment())
         await self._pool.refresh()
         with suppress(VirshError):
             conditions = await self._virsh.conditions(LAST_QUERY_S)
-        conditions.pop(self._keeper.progress.duty.guest, None)  # A migration is no shutdown.
+        for guest in self._keeper.progress.duty.in_transit:
+            conditions.pop(guest, None)  # A migration is no shutdown.
         await self._note_last_changes(conditions)
         for guest in self._known.keys() & self._guests:
             self._note(guest, is_stopping=True)
@@ -460,12 +538,12 @@ class Guests(ServicePart):
         """Record which guests were shut down or started since the last poll, so that the next owner
         starts the right ones."""
         for guest, known in self._known.items():
-            if known.is_stopping or guest not in self._guests:
+            if known.is_stopping or known.off_by_ms or guest not in self._guests:
                 continue
             condition = await self._condition(known, conditions)
             if condition is GuestCondition.ACTIVE and self._processes.is_running(guest):
                 self._note(guest, state=GuestState.RUNNING, detail="")
-            elif condition is GuestCondition.SHUT_DOWN and known.state in _WITH_QEMU:
+            elif condition is GuestCondition.SHUT_DOWN and known.state in WITH_QEMU:
                 if await self._is_host_shutting_down():
                     return
                 self._note(guest, state=GuestState.OFF, detail="")

@@ -4,7 +4,10 @@ There is one rule. The host on which a guest is *at home* has the area follow it
 other host restores the guest from the area before it can start. A guest is at home where it was
 last restored, where it has arrived and run, or where somebody has added it.
 
-* Only a host that has the arrays alone, and has since read the area, restores or adds a guest.
+* A host restores only the guests that are placed on it, and only from a reading of this turn.
+* Only the owner adds a guest, and not during a move.
+* A guest that moves without running stays at home until the area has its last bundle.
+* The pool lists every UUID of the area. A guest whose name is taken has its UUID as its name.
 * A host's own files add a guest that the area has already only if that guest runs on the arrays.
 * The daemon stores whatever the notes name, for as long as they name it. So if a bundle of the
   former home arrives late, the present home replaces it again.
@@ -21,21 +24,27 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Final
 
-from mdcluster.core.model.failover import GUESTS_MAX, Duty, GuestState
+from mdcluster.core.model.failover import GUESTS_MAX, GuestState
 from mdcluster.failover.guests import checks
 from mdcluster.failover.guests.blobs import Blobs
 from mdcluster.failover.guests.bundles import Bundle, decode, encode
 from mdcluster.failover.guests.domain import Domain, GuestError
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.local import LocalGuest, LocalGuests, Scan
-from mdcluster.failover.guests.notes import GuestKeeper, assignment_of, note, notes_of
+from mdcluster.failover.guests.notes import WITH_QEMU, GuestKeeper, assignment_of, note, notes_of
 from mdcluster.failover.guests.packing import Packer, restore_state
 from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.receipts import Newer, Receipts
 from mdcluster.failover.guests.virsh import Virsh
 from mdcluster.failover.host.directory_watch import DirectoryWatch
 from mdcluster.failover.host.host import Host
-from mdcluster.failover.model.records import GuestProgress, HostSetup, PoolOrder
+from mdcluster.failover.model.records import (
+    Assignment,
+    GuestProgress,
+    HostSetup,
+    PoolMember,
+    PoolOrder,
+)
 from mdcluster.scheduling.workers import IoTimeoutError
 
 log = logging.getLogger("mdcluster.daemon")
@@ -67,7 +76,9 @@ class Pool:
         self._bundles: dict[str, Bundle] = {}  # by digest
         self._stored: dict[str, Bundle | None] = {}  # by UUID; None if it cannot be read
         self._on_arrays: dict[str, tuple[LocalGuest, bool]] = {}
-        self._tidied_turn: int | None = None
+        self._packed: set[str] = set()  # the UUIDs whose notes name their newest bundles
+        self._tidied: object = None
+        self.has_read = False
         self._directories: list[Path] = []
 
     @cached_property
@@ -96,9 +107,16 @@ class Pool:
     def order(self) -> PoolOrder | None:
         """The guest area's contents, or None until the daemon has read them in the present turn."""
         order = self._latest_order
-        return (
-            order if order and order.turn == assignment_of(self._host, self._keeper).turn else None
-        )
+        return order if order and order.turn == self._assignment.turn else None
+
+    @property
+    def _assignment(self) -> Assignment:
+        return assignment_of(self._host, self._keeper)
+
+    def versions_of(self, uuid: str) -> tuple[Bundle | None, LocalGuest | None]:
+        """Return the guest as the area has it, and as it is here if this host is its home."""
+        is_home = any(one.is_home and one.uuid == uuid for one in self._keeper.progress.guests)
+        return self._stored.get(uuid), self._scan.guests.get(uuid) if is_home else None
 
     async def in_thread[T](self, work: Callable[[], T]) -> T:
         key = f"the guests' files of {self._keeper.progress.job.spec.name}"
@@ -145,14 +163,20 @@ class Pool:
         async with self._lock:
             order, problems = self.order, list[str]()
             order = None if order and order.error else order
+            self._packed = set()
             try:
                 self._scan = await self.in_thread(partial(self._look, order))
+                assignment = self._assignment
+                order = order if order and order.turn == assignment.turn else None
+                self._forget_foreign(assignment, order)
                 self._forget_and_rename()
                 self._note_editions()
-                if order and self._may_add:
+                if order:
                     problems += await self._add(order)
-                else:
-                    await self._note_namesakes()
+                shadowed = await self._shadowed()
+                if order:
+                    problems += self._note_stored(order, assignment)
+                self._note_shadowed(shadowed)
                 problems += await self._pack_all()
             except GuestError as error:
                 order, problems = None, [str(error)]
@@ -162,6 +186,7 @@ class Pool:
     def _look(self, order: PoolOrder | None) -> Scan:
         if order:
             self._stored = {uuid: self._bundle(uuid, digest) for uuid, digest in order.bundles}
+            self.has_read = True
             self._receipts.add(self._stored.keys() - {*self._keeper.progress.deleted})
         scan = self._local.scan()
         homes = (x for one in self._keeper.progress.guests if (x := scan.guests.get(one.uuid)))
@@ -178,13 +203,37 @@ class Pool:
     def _last_bundle(self, known: GuestProgress) -> Bundle | None:
         return self._bundle(known.uuid, known.digest) or self._stored.get(known.uuid)
 
-    @property
-    def _may_add(self) -> bool:
-        is_alone = assignment_of(self._host, self._keeper).duty is Duty.ALONE
-        return is_alone and not self._keeper.progress.duty.is_admitting
+    def _may_take(self, guest: LocalGuest) -> bool:
+        """Return whether this host's libvirt may become the guest's home.
+
+        The owner also adds a guest that the hook has let start just before a move.
+        """
+        uuid, assignment, progress = guest.domain.uuid, self._assignment, self._keeper.progress
+        if not assignment.is_placed(uuid) or progress.duty.has_admitted(guest.name):
+            return False
+        is_in_pool = uuid in self._stored and uuid not in progress.deleted
+        may_add = assignment.may_change or (assignment.is_owner and progress.duty.is_adding)
+        return is_in_pool or may_add
 
     def _named(self, name: str) -> LocalGuest | None:
         return next((one for one in self._scan.guests.values() if one.name == name), None)
+
+    def _forget_foreign(self, assignment: Assignment, order: PoolOrder | None) -> None:
+        """Have no say on another host's guests, nor on those that the owner may add again."""
+        progress, listed = (
+            self._keeper.progress,
+            assignment.share.foreign if assignment.share else (),
+        )
+
+        def is_left(one: GuestProgress) -> bool:
+            has_ended = assignment.is_foreign(one.uuid) and one.state not in WITH_QEMU
+            return one.is_home and (one.uuid in listed or has_ended)
+
+        settled = {*listed, *(order.deleted if order else ())}
+        self._keeper.note_guests(
+            tuple(one for one in progress.guests if not is_left(one)),
+            deleted=tuple(uuid for uuid in progress.deleted if uuid not in settled),
+        )
 
     def _forget_and_rename(self) -> None:
         """Between two rounds, a guest may have taken the name of a deleted or renamed one."""
@@ -196,7 +245,7 @@ class Pool:
             if guest:
                 if (guest.name, guest.domain.uuid) != (known.name, known.uuid):
                     renamed[known.name] = known._replace(name=guest.name, uuid=guest.domain.uuid)
-            elif known.uuid and known.name != self._keeper.progress.duty.guest:
+            elif known.uuid and known.name not in self._keeper.progress.duty.in_transit:
                 # libvirt forgets a transient guest whenever it ends, also in a crash.
                 last = self._last_bundle(known)
                 if last and (last.xml or known.state in _ENDED or self._named(known.name)):
@@ -208,14 +257,22 @@ class Pool:
     def _replace(self, old_names: Iterable[str], new: Collection[GuestProgress]) -> None:
         """The permit comes first, since the hook asks for it as soon as the guest is listed."""
         progress, names = self._keeper.progress, [one.name for one in new]
-        if self._permits.has(progress.job.spec.name, GuestMark.TAKES_GUESTS):
-            for name in names:
-                self._permits.give(name, GuestMark.MAY_START)
+        takes_guests = self._permits.has(progress.job.spec.name, GuestMark.TAKES_GUESTS)
+        permitted = [x for x in new if takes_guests or self._permits.may_start(x.name, x.uuid)]
+        for one in permitted:
+            if self._assignment.is_placed(one.uuid):
+                self._permits.give(one.name, GuestMark.MAY_START, one.uuid)
         gone, uuids = {*old_names, *names}, {one.uuid for one in new}
+        members = [
+            one._replace(name=one.uuid) if one.name in names else one
+            for one in progress.members
+            if one.uuid not in (*uuids, *progress.deleted) and (one.uuid or one.name not in gone)
+        ]
+        members += (self._member(one.name, one.uuid) for one in new)
         self._keeper.note_guests(
             (*(one for one in progress.guests if one.name not in gone), *new),
-            pool=progress.pool and (*(x for x in progress.pool if x not in gone), *names),
             deleted=tuple(uuid for uuid in progress.deleted if uuid not in uuids),
+            **({} if progress.pool is None else _listing(members)),
         )
 
     def _remove(self, known: GuestProgress, why: str) -> None:
@@ -223,6 +280,7 @@ class Pool:
             return
         log.info("guest %s: it leaves the failover, because %s", known.name, why)
         progress = self._keeper.progress
+        self._permits.withdraw_starts({known.name: known.uuid})
         self._keeper.note_guests(
             tuple(one for one in progress.guests if one.name != known.name),
             deleted=(*progress.deleted, known.uuid)[-2 * GUESTS_MAX :],
@@ -246,14 +304,23 @@ class Pool:
         self._keeper.note_guests(progress.guests, editions=editions)
 
     async def _add(self, order: PoolOrder) -> list[str]:
-        """Make the guests at home that this host adds, and note those that it has yet to restore.
-        Return why a guest is left out."""
+        """Make the guests at home that this host adds or finds running. Return why a guest is left
+        out."""
         problems, stored_names = [], self._stored_names()
         for uuid, guest in self._scan.guests.items():
-            known = notes_of(self._keeper).get(guest.name)
-            if (known and known.is_home) or stored_names.get(guest.name, uuid) != uuid:
+            notes = self._keeper.progress.guests
+            if any(one.is_home and (one.name == guest.name or one.uuid == uuid) for one in notes):
                 continue
-            if not await self.in_thread(partial(self._joins, guest, order)) or not self._may_add:
+            if not (
+                self._may_take(guest) and await self.in_thread(partial(self._joins, guest, order))
+            ):
+                continue
+            if (other := stored_names.get(guest.name, uuid)) != uuid:
+                if not self._assignment.is_placed(other):
+                    cause = "a guest on another host has its name; rename it with virsh domrename"
+                    problems.append(f"{guest.name} is not protected, because {cause}")
+                continue
+            if not self._may_take(guest):
                 continue
             if len({*self._names(), guest.name}) > GUESTS_MAX:
                 cause = f"a failover has at most {GUESTS_MAX} guests"
@@ -262,10 +329,9 @@ class Pool:
             log.info("guest %s: it is taken from libvirt on this host", guest.name)
             # A new guest may have the name of one that ran when the order was given.
             is_known = order.is_import or uuid in self._stored
-            state = _first_state(guest.name, order) if is_known else GuestState.OFF
+            state = _first_state(order, uuid, guest.name) if is_known else GuestState.OFF
             state = GuestState.RUNNING if guest.is_running else state
             self._replace((), [GuestProgress(guest.name, state, is_home=True, uuid=uuid)])
-        self._note_stored(order)
         return problems
 
     def _joins(self, guest: LocalGuest, order: PoolOrder) -> bool:
@@ -296,38 +362,70 @@ class Pool:
             self._on_arrays[guest.domain.uuid] = guest, verdict
         return verdict
 
-    async def _note_namesakes(self) -> None:
-        """Keep a running guest that only has the name of one in the area from passing as that."""
-        names, before = self._stored_names(), self._keeper.progress.guests
-        running = [x for x in self._scan.guests.values() if x.is_running and x.name in names]
-        others = [x.name for x in running if not await self.in_thread(partial(self._is_ours, x))]
-        if {*others} != {one.name for one in before if one.is_shadowed}:
-            notes = {x.name: x for x in self._keeper.progress.guests if not x.is_shadowed}
-            notes |= {name: GuestProgress(name, is_shadowed=True) for name in others}
-            self._keeper.note_guests((*notes.values(),))
+    # --- the guests that are not at home -------------------------------------------------------
 
     def _stored_names(self) -> dict[str, str]:
         """Return the UUID of each guest in the area that is not at home here, nor deleted."""
-        progress, names = self._keeper.progress, {}
-        passed = {*progress.deleted, *(one.uuid for one in progress.guests if one.is_home)}
-        for uuid, bundle in self._stored.items():
-            if uuid not in passed:
-                known = bundle or self._scan.guests.get(uuid)
-                names[known.domain.name if known else uuid] = uuid
+        progress, assignment, names = self._keeper.progress, self._assignment, dict[str, str]()
+        homes = {one.name: one.uuid for one in progress.guests if one.is_home}
+        uuids = self._stored.keys() - {*progress.deleted, *homes.values()}
+        for uuid in sorted(uuids, key=lambda one: (not assignment.is_placed(one), one)):
+            name = self._stored_name(uuid)
+            names[uuid if name in names or name in homes else name] = uuid
         return names
 
-    def _note_stored(self, order: PoolOrder) -> None:
-        before = notes_of(self._keeper)
+    def _stored_name(self, uuid: str) -> str:
+        known = self._stored[uuid] or self._scan.guests.get(uuid)
+        return known.domain.name if known else uuid
+
+    def _note_stored(self, order: PoolOrder, assignment: Assignment) -> list[str]:
+        """Note the guests that this host has yet to restore. Return which have the same name."""
+        before, problems = notes_of(self._keeper), list[str]()
         notes = {name: one for name, one in before.items() if one.is_home}
         for name, uuid in self._stored_names().items():
-            if name not in notes:
-                known = before.get(name) or GuestProgress(name, _first_state(name, order))
-                other = self._scan.guests.get(uuid) or self._named(name)
-                is_shadowed = other is not None and other.is_running
-                notes[name] = known._replace(uuid=uuid, is_shadowed=is_shadowed)
+            known, own_name = before.get(name), self._stored_name(uuid)
+            known = known._replace(uuid=uuid) if known and known.uuid in ("", uuid) else None
+            if known and known.state in WITH_QEMU:
+                notes[name] = known
+            elif assignment.is_placed(uuid):
+                fresh = GuestProgress(name, _first_state(order, uuid, own_name), uuid=uuid)
+                notes[name] = known if known and not known.is_away else fresh
+            elif known and assignment.peer and assignment.is_moving(uuid):
+                notes[name] = known._replace(is_away=True)  # The next host needs its state.
+            if name != own_name and own_name in notes:
+                problems.append(_name_clash(own_name))
         for name in {*order.known} - notes.keys() if order.is_import else ():
             notes[name] = before.get(name) or GuestProgress(name)  # Its start will say why not.
         self._keeper.note_guests((*notes.values(),))
+        return problems
+
+    async def _shadowed(self) -> dict[str, str]:
+        """Return the guests of the area with whose name or UUID another guest runs here."""
+        found = {}
+        for name, uuid in self._stored_names().items():
+            for other in (self._scan.guests.get(uuid), self._named(name)):
+                if other and other.is_running:
+                    is_same = (other.name, other.domain.uuid) == (name, uuid)
+                    if not (is_same and await self.in_thread(partial(self._is_ours, other))):
+                        found[name] = uuid
+        return found
+
+    def _note_shadowed(self, shadowed: dict[str, str]) -> None:
+        notes = {x: GuestProgress(x, uuid=uuid, is_away=True) for x, uuid in shadowed.items()}
+        notes |= notes_of(self._keeper)
+        self._keeper.note_guests(
+            tuple(
+                x._replace(is_shadowed=x.name in shadowed and not x.is_home) for x in notes.values()
+            )
+        )
+
+    async def second_copies(self, assignment: Assignment) -> list[str]:
+        """Return the guests that run here on the arrays, although another host has their place."""
+        found = map(self._scan.guests.get, assignment.share.foreign if assignment.share else ())
+        running = [one for one in found if one and one.is_running]
+        with suppress(GuestError):
+            return [x.name for x in running if await self._stays(x.domain)]
+        return []
 
     # --- the bundles ---------------------------------------------------------------------------
 
@@ -335,7 +433,7 @@ class Pool:
         problems = []
         for known in self._keeper.progress.guests:
             guest, error = self._scan.guests.get(known.uuid), self._scan.errors.get(known.name)
-            is_sent = known.name == self._keeper.progress.duty.guest
+            is_sent = known.name in self._keeper.progress.duty.in_transit
             if known.is_home and is_sent and not (guest and guest.is_running):
                 note(self._keeper, known.name, is_home=False, digest="")
             elif known.is_home and guest:
@@ -349,6 +447,8 @@ class Pool:
                             await self._pack(known, guest, reads_state=False)
             if known.is_home and error:
                 problems.append(f"cannot store the guest {known.name}: {error}")
+            elif known.is_home:
+                self._packed.add(known.uuid)
         return problems
 
     async def _pack(
@@ -386,8 +486,23 @@ class Pool:
         used = {one.digest for one in progress.guests}
         used |= {one.digest for one in order.bundles} if order else self._bundles.keys()
         self._bundles = {digest: one for digest, one in self._bundles.items() if digest in used}
-        pool = self._names() if order else progress.pool
-        self._keeper.note_guests(progress.guests, pool=pool, pool_problems=(*problems,))
+        uuids = self._stored_names() | {one.name: one.uuid for one in progress.guests}
+        listing = _listing([self._member(x, uuids[x]) for x in self._names()]) if order else {}
+        self._keeper.note_guests(progress.guests, pool_problems=(*problems,), **listing)
+
+    def _member(self, name: str, uuid: str) -> PoolMember:
+        stored, local = self.versions_of(uuid)
+        known = local or stored or self._scan.guests.get(uuid)
+        return PoolMember(name, uuid, -(-known.domain.memory_kib // 1024) if known else 0)
+
+    async def release(self, names: Collection[str]) -> None:
+        """End this host's part as the home of guests that had ended before the last `follow`, as
+        far as the area has their last bundles."""
+        async with self._lock:
+            stored = self._packed - {*self._unstored()}
+            for known in self._keeper.progress.guests:
+                if known.name in names and known.uuid in stored:
+                    note(self._keeper, known.name, is_home=False, is_away=True, digest="")
 
     async def wait_until_stored(self, is_wanted: Callable[[], bool]) -> None:
         """Wait for a limited time, since the daemon reports a bundle that it cannot store."""
@@ -410,13 +525,14 @@ class Pool:
 
         libvirt would refuse another guest with that name or UUID, and a user could start them.
         """
-        if self._tidied_turn == order.turn or order.is_fixed:
+        subject = order.turn, order.known, {x: self._stored_name(x) for x in self._stored}
+        if self._tidied == subject or order.is_fixed:
             return
         async with self._lock:
             names, removed = self._stored_names(), list[bool]()
             for uuid, guest in self._scan.guests.items():
-                stored, known = self._stored.get(uuid), notes_of(self._keeper).get(guest.name)
-                if guest.is_running or (known and known.is_home and known.uuid == uuid):
+                stored, at_home = self.versions_of(uuid)
+                if guest.is_running or at_home:
                     continue
                 if stored and not stored.is_stub:
                     if stored.domain.name != guest.name or not stored.xml:
@@ -429,7 +545,7 @@ class Pool:
                         if removed[-1]:
                             self._receipts.remove(uuid)
             if all(removed):
-                self._tidied_turn = order.turn
+                self._tidied = subject
 
     async def _is_leftover(self, guest: LocalGuest) -> bool:
         with suppress(GuestError):
@@ -440,7 +556,7 @@ class Pool:
     async def restore(self, name: str, virsh: Virsh) -> Bundle:
         """Make the guest at home here, if it is not yet, and return its bundle.
 
-        Call this only while this host has the arrays alone, and `follow` has returned an order.
+        Call this only for a guest that is placed here, after `follow` has returned an order.
         """
         async with self._lock:
             known = notes_of(self._keeper).get(name, GuestProgress(name))
@@ -468,8 +584,10 @@ class Pool:
         if bundle is None:
             raise GuestError("its definition on the array is damaged; define it with virsh define")
         if bundle.is_stub:
-            cure = f"move the failover to {bundle.author}, where it last ran"
+            cure = f"move it to {bundle.author}, where it last ran"
             raise GuestError(f"the array had no room for its definition; {cure}")
+        if not known.is_home and bundle.domain.name != known.name:
+            raise GuestError(_name_clash(bundle.domain.name))
         return bundle
 
 
@@ -481,8 +599,17 @@ def newly_named(keeper: GuestKeeper) -> set[str]:
     )
 
 
-def _first_state(name: str, order: PoolOrder) -> GuestState:
+def _first_state(order: PoolOrder, uuid: str, name: str) -> GuestState:
+    name = uuid if uuid in order.known else name
     return GuestState.UNSTARTED if name in order.known and name not in order.off else GuestState.OFF
+
+
+def _listing(members: Collection[PoolMember]) -> dict[str, object]:
+    return {"pool": tuple(one.name for one in members), "members": (*members,)}
+
+
+def _name_clash(name: str) -> str:
+    return f"two of the failover's guests are called {name}; rename one with virsh domrename"
 
 
 async def _undefine(virsh: Virsh, guest: LocalGuest, variables_option: str) -> bool:

@@ -1,12 +1,14 @@
-"""Decides how the owner reacts to the condition that libvirt reports for a guest."""
+"""Decides how a holder reacts to the condition that libvirt reports for a guest."""
 
 from enum import Enum, auto
 from typing import Final
 
 from mdcluster.core.model.failover import GuestState, GuestStatus, GuestSubstate
+from mdcluster.core.model.places import GuestFacts
 from mdcluster.core.rules.failover.lifecycle import clipped
+from mdcluster.failover.guests.notes import WITH_QEMU
 from mdcluster.failover.guests.virsh import GuestCondition
-from mdcluster.failover.model.records import GuestProgress, Progress
+from mdcluster.failover.model.records import Assignment, GuestProgress, Progress
 
 RESTARTS_MAX: Final = 3
 STABLE_MS: Final = 600_000
@@ -59,9 +61,25 @@ def statuses_of(run: Progress) -> tuple[GuestStatus, ...]:
         for one in run.guests
         if one.detail or one.crashes or one.state is not GuestState.UNSTARTED
     }
-    if name := run.duty.unresumed:
+    for name in run.duty.unresumed:
         found.setdefault(name, GuestStatus(name, GuestState.UNSTARTED, "", GuestSubstate.UNRESUMED))
     return tuple(found.values())
+
+
+def facts_of(run: Progress, assignment: Assignment) -> tuple[GuestFacts, ...] | None:
+    """Return the facts of each guest of the run's pool, or None unless all are known.
+
+    A moving guest counts as live until the guest area has its last files, so that no other host
+    starts it from older ones.
+    """
+    if run.pool != tuple(one.name for one in run.members if one.uuid):
+        return None
+    notes, found = {one.uuid: one for one in run.guests}, list[GuestFacts]()
+    for name, uuid, memory_mib in run.members:
+        known = notes.get(uuid, GuestProgress(name))
+        is_live = known.state in WITH_QEMU or (known.is_home and assignment.is_moving(uuid))
+        found.append(GuestFacts(uuid, memory_mib, known.is_anchored, is_live))
+    return (*found,)
 
 
 def _status_of(guest: GuestProgress) -> GuestStatus:

@@ -114,7 +114,7 @@ class GuestMigration:
         """`route` is the guest's name and the target node's name.
 
         `may_resume` tells whether the guest may still be resumed on the target. It must return
-        False once this host alone has the arrays again, since this host may then start the guest.
+        False once the move has ended, since this host may then start the guest.
         """
         self._now_ms, self._commands, self._may_resume = now_ms, commands, may_resume
         self._virsh, self._processes = libvirt

@@ -20,7 +20,7 @@ from xml.dom import minidom
 
 from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.obstacles import of_states, of_target, summary
+from mdcluster.failover.guests.obstacles import of_state, of_target, summary
 from mdcluster.failover.guests.processes import QemuWatch
 from mdcluster.failover.guests.safeguards import TICKET
 from mdcluster.failover.guests.sending import GuestMigration, MigrationResult, Place, uri_of
@@ -67,7 +67,7 @@ class UnmanagedMigration:
         self._uuid = await self._here.uuid_of(guest)
         if await self._sender.job():
             raise GuestError(f"libvirt is busy with {guest}; see {self._virsh('domjobinfo')}")
-        if problem := of_states({guest: state}):
+        if problem := of_state(guest, state):
             raise GuestError(f"{problem}, and a migration would resume it")
         try:
             copy = (await self._there.states()).get(guest)

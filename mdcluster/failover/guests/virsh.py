@@ -23,6 +23,8 @@ QUERY_TIMEOUT_MS: Final = 20_000
 QUERY_S: Final = QUERY_TIMEOUT_MS / 1000
 START_S: Final = 120.0
 """The deadline for a guest's start. QEMU may first have to clear all of the guest's memory."""
+POWER_BUTTON_MS: Final = 5000
+"""The time between two requests that a guest shut down. A guest ignores them while it boots."""
 
 
 class VirshError(GuestError):

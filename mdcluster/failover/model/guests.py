@@ -1,12 +1,13 @@
 """The guests that `--failover` names, and the records with which the candidates check them."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
-from mdcluster.core.model.failover import Services
+from mdcluster.core.model.failover import GUESTS_MAX, Failover, Services
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.rules.failover import guests as rules
 from mdcluster.errors import RequestError
 from mdcluster.formatting import excerpt
 
@@ -39,6 +40,47 @@ class ArrivalOutlook(NamedTuple):
 
     obstacle: str | None = None
     warnings: tuple[str, ...] = ()
+
+
+class MoveCheck(NamedTuple):
+    """Asks whether some of a failover's guests could migrate from one node to another."""
+
+    failover: str  # its key
+    source: str
+    target: str
+    guest_bits: int  # Bit N stands for guest N of the pool, since names would not fit into a call.
+
+    @classmethod
+    def of(cls, failover: Failover, source: str, target: str, guests: Collection[str]) -> MoveCheck:
+        names = enumerate(rules.guest_names(failover))
+        bits = sum(1 << index for index, name in names if name in guests and index < GUESTS_MAX)
+        return cls(failover.key, source, target, bits)
+
+    def guests(self, failover: Failover) -> tuple[str, ...]:
+        names = enumerate(rules.guest_names(failover))
+        return tuple(name for index, name in names if self.guest_bits >> index & 1)
+
+
+class GuestObstacle(NamedTuple):
+    guest: str
+    text: str  # It names the guest.
+
+
+class MoveOutlook(NamedTuple):
+    """What one of the two nodes expects of a live migration."""
+
+    obstacle: str | None = None  # It holds back all guests.
+    guests: tuple[GuestObstacle, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+
+class PowerRequest(NamedTuple):
+    """Asks a guest's host to start the guest, or to shut it down."""
+
+    failover: str  # its key
+    guest: str
+    is_on: bool
+    is_forced: bool = False  # The guest's power is cut.
 
 
 def is_guest_name(text: str) -> bool:

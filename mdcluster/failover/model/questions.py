@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_formats import FINDING, TEXT, TEXTS, JsonFormat, keyed, optional, record
 from mdcluster.control.json_records import to_json
+from mdcluster.failover.model.guests import MoveOutlook, PowerRequest
 from mdcluster.failover.model.records import Spec, Transient
 
 
@@ -29,6 +30,12 @@ class Question[A, R]:
 class Move(NamedTuple):
     failover: str  # its key
     peer: str  # the name of the node to which the guests would migrate
+
+
+class GuestsMove(NamedTuple):
+    failover: str  # its key
+    peer: str
+    guests: tuple[str, ...]
 
 
 def _keyed_question[A, R](
@@ -57,7 +64,15 @@ ADDRESS_CLAIMS: Final[Question[Spec, list[str]]] = _keyed_question("claims", _SP
 MIGRATION_OBSTACLE: Final[Question[Move, str | None]] = _keyed_question(
     "migration", JsonFormat(_read_move, list), FINDING
 )
-"""Why a failover's guests could not migrate to a node."""
+"""Why a failover's guests could not all migrate to a node, while they have no places."""
+DEPARTURE: Final[Question[GuestsMove, MoveOutlook]] = _keyed_question(
+    "departure", record(GuestsMove), record(MoveOutlook)
+)
+"""Why each of these guests could not migrate to a node."""
+POWER: Final[Question[PowerRequest, str | None]] = _keyed_question(
+    "power", record(PowerRequest), FINDING
+)
+"""Start or shut down a guest that is placed here. The answer says why that is impossible."""
 OTHER_USERS: Final[Question[str, list[str]]] = _keyed_question("users", TEXT, TEXTS)
 """The users of the arrays of the failover with this key, besides its services."""
 TRANSIENT: Final[Question[str, Transient | None]] = _keyed_question(

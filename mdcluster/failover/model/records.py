@@ -22,6 +22,7 @@ from mdcluster.core.model.failover import (
 )
 from mdcluster.core.model.places import Share
 from mdcluster.failover.model import layout
+from mdcluster.failover.model.guests import GuestObstacle
 from mdcluster.failover.model.restarts import is_within
 from mdcluster.host.files import Sync, replace_file
 
@@ -158,6 +159,8 @@ class Assignment(NamedTuple):
     duty: Duty = Duty.ALONE
     peer: str = ""
     share: Share | None = None
+    # For `SEND`, the guests that the peer cannot take, or None until the daemon has asked it.
+    refusals: tuple[GuestObstacle, ...] | None = ()
 
     @property
     def is_owner(self) -> bool:
@@ -228,11 +231,13 @@ class PoolOrder(NamedTuple):
     is_import: bool = False  # The failover is new, and takes its guests from this host.
     is_fixed: bool = False  # No guest joins or leaves, since the feature level is too low.
     error: str = ""  # why the guests cannot be taken from the area
+    deleted: tuple[str, ...] = ()  # those of `Progress.deleted` that are gone for good
 
 
 class ListedGuest(NamedTuple):
     name: str
     uuid: str = ""  # empty while it is unknown
+    advice: str = ""  # the hook's refusal, if the guest is on another host or is moving
 
 
 class GuestOrder(NamedTuple):
@@ -296,6 +301,15 @@ class GuestProgress(NamedTuple):
     is_shadowed: bool = False  # Another guest of this name runs here, and must be left alone.
     uuid: str = ""
     digest: str = ""  # of the bundle that the guest area is to have while the guest is at home
+    is_away: bool = False  # It is not placed here, so its state must be learnt anew once it is.
+    is_anchored: bool = False
+    off_by_ms: int = 0  # A move has asked it to shut down, and kills it at this time.
+
+
+class PoolMember(NamedTuple):
+    name: str
+    uuid: str  # empty for a guest that an import has not found
+    memory_mib: int = 0
 
 
 class DutyProgress(NamedTuple):
@@ -303,9 +317,21 @@ class DutyProgress(NamedTuple):
     error: str = ""
     step: str = ""
     guest: str = ""  # It is set before the migration of this guest to `peer` begins.
+    more_guests: tuple[str, ...] = ()  # those that migrate beside `guest`
     peer: str = ""
+    held_back: tuple[GuestObstacle, ...] = ()  # The present `SEND` does not try these again.
+    unresumed: tuple[str, ...] = ()  # the moving guests that have left, but were not resumed
     is_admitting: bool = False  # There may be copies here that were never resumed.
-    unresumed: str = ""  # the guest of the latest migration, if it has left but was not resumed
+    admitted: tuple[str, ...] = ()  # the guests of those copies; without any, all guests
+    refused: tuple[GuestObstacle, ...] = ()  # the moving guests that this host cannot admit
+    is_adding: bool = False  # The hook may have let a new guest start since the last confirmation.
+
+    @property
+    def in_transit(self) -> tuple[str, ...]:
+        return (self.guest, *self.more_guests) if self.guest else ()
+
+    def has_admitted(self, guest: str) -> bool:
+        return self.is_admitting and (guest in self.admitted or not self.admitted)
 
 
 class Progress(NamedTuple):
@@ -327,9 +353,16 @@ class Progress(NamedTuple):
     guests: tuple[GuestProgress, ...] = ()
     duty: DutyProgress = DutyProgress()
     pool: tuple[str, ...] | None = None  # all guests, in starting order; None until they are known
+    members: tuple[PoolMember, ...] = ()  # for each guest of `pool`
     deleted: tuple[str, ...] = ()  # the UUIDs that the guest area is to lose
     pool_problems: tuple[str, ...] = ()  # why a guest's newest bundle cannot be made
     editions: tuple[str, ...] | None = None  # of the definitions that add no guest to the pool
+
+    @property
+    def uuids(self) -> dict[str, str]:
+        """The UUID of each of `guest_names`, or '' while it is unknown."""
+        known = {x.name: x.uuid for x in self.members} | {x.name: x.uuid for x in self.guests}
+        return {name: known.get(name, "") for name in self.guest_names}
 
     @property
     def guest_names(self) -> tuple[str, ...]:

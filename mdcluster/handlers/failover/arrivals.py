@@ -1,32 +1,40 @@
-"""The target's check that it has the files and resources of a failover's guests, as they run now.
+"""The target's check that it has the files and resources of moving guests, as they run now.
 
 The guest area has what a guest boots with. A migration needs more, such as the CD in a drive. So
-the target asks the owner for each guest's running XML. `guests/obstacles.py` has the owner's check.
+the target asks the source for each guest's running XML. `guests/obstacles.py` has the source's
+check.
 
-The check runs for the command, and again before this host reports that it is ready to receive.
+A command asks for the check. So does the source before it sends, when the target has the volumes.
 """
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 from xml.etree import ElementTree
 
 from mdcluster.config.settings import Settings
-from mdcluster.core.model.failover import Duty, Failover, Order, Services, ServiceStatus
+from mdcluster.core.model.failover import Duty, Failover, Order, Services
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.rules.failover.guests import guest_names
-from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
+from mdcluster.core.rules.failover.lifecycle import failover_of
+from mdcluster.core.rules.failover.places import places_by_name
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests import migratable, obstacles
+from mdcluster.failover.guests import memory, migratable, obstacles
 from mdcluster.failover.guests.domain import Domain, parse_domain
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.processes import find_qemu
-from mdcluster.failover.model.guests import ArrivalOutlook, GuestRequest
-from mdcluster.failover.model.records import Spec
+from mdcluster.failover.model.guests import (
+    ArrivalOutlook,
+    GuestObstacle,
+    GuestRequest,
+    MoveCheck,
+    MoveOutlook,
+)
+from mdcluster.failover.model.records import Assignment, Mailbox, Spec
 from mdcluster.handlers.failover.guest_checks import Inspector
-from mdcluster.runtime.calls import GUESTS_OUTLOOK, GUESTS_RUNNING_XML
+from mdcluster.runtime.calls import GUESTS_ARRIVAL, GUESTS_OUTLOOK, GUESTS_RUNNING_XML
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.scheduling.tasks import start_job
 from mdcluster.scheduling.workers import Workers
@@ -34,13 +42,12 @@ from mdcluster.scheduling.workers import Workers
 log = logging.getLogger(__name__)
 
 _STEP_TIMEOUT_MS: Final = 10_000
+_CHECK_TIMEOUT_S: Final = 30.0
 
 
 @dataclass
-class _Reception:
-    turn: int  # the first in which this host has the duty to receive
-    has_begun: bool = False
-    outlook: ArrivalOutlook | None = None
+class _Sending:
+    refusals: tuple[GuestObstacle, ...] | None = None
 
 
 class Arrivals:
@@ -55,61 +62,80 @@ class Arrivals:
     ) -> None:
         self._node, self._calls, self._settings = node, calls, settings
         self._spec_of, self._inspector, self._on_checked = spec_of, inspector, on_checked
-        self._workers = Workers()
-        self._receptions: dict[str, _Reception] = {}  # by the failover's key
+        self._workers, self._mailbox = Workers(), Mailbox(settings().paths.run_dir)
+        self._sendings: dict[str, _Sending] = {}  # by the failover's key
         calls.serve(GUESTS_RUNNING_XML, self._on_running_xml)
+        calls.serve(GUESTS_ARRIVAL, self._on_arrival)
         calls.serve(GUESTS_OUTLOOK, self._on_outlook)
 
-    # --- before the guests are sent --------------------------------------------------------------
+    # --- on the source ---------------------------------------------------------------------------
 
     def on_order(self, order: Order) -> None:
-        if order.duty is Duty.RECEIVE:
-            self._receptions.setdefault(order.group, _Reception(order.turn))
-        else:
-            self._receptions.pop(order.group, None)
+        if order.duty is not Duty.SEND or (order.share and order.share.is_cold):
+            self._sendings.pop(order.group, None)
+        elif order.group not in self._sendings:
+            self._sendings[order.group] = sending = _Sending()
+            start_job("check of arriving guests", self._ask_target(order, sending))
 
-    def with_finding(self, status: ServiceStatus) -> ServiceStatus:
-        """Return the agent's status, which confirms the duty to receive only after the check.
+    def with_refusals(self, key: str, assignment: Assignment) -> Assignment:
+        sending = self._sendings.get(key)
+        return assignment._replace(refusals=sending.refusals) if sending else assignment
 
-        The check begins once the agent is ready, since this host then has the guests' volumes.
-        """
-        reception = self._receptions.get(status.group)
-        if reception is None or status.turn != reception.turn or status.duty_error:
-            return status
-        if not reception.has_begun:
-            reception.has_begun = True
-            start_job("check of arriving guests", self._check(status.group, reception))
-        if reception.outlook is None:
-            return replace(status, turn=status.turn - 1)
-        if why := reception.outlook.obstacle:
-            return replace(status, duty_error=clipped(f"on {self._node.config.name}, {why}"))
-        return status
-
-    async def _check(self, key: str, reception: _Reception) -> None:
-        try:
-            reception.outlook = await self._on_outlook(self._node.env.me.node, key)
-        except MdclusterError as error:  # The owner's daemon may be too old for the question.
-            log.warning("cannot check the arriving guests: %s", error)
-            reception.outlook = ArrivalOutlook()
+    async def _ask_target(self, order: Order, sending: _Sending) -> None:
+        """A silent target is no obstacle, since a migration that fails stops nothing."""
+        failover, found = self._failover(order.group), list[GuestObstacle]()
+        target = self._node.stable_state.cluster.voter_named(order.peer)
+        if failover and target and target.node:
+            moving = [x for x, place in places_by_name(failover).items() if place.is_moving]
+            guests = moving if order.share else guest_names(failover)
+            check = MoveCheck.of(failover, self._node.config.name, order.peer, guests)
+            try:
+                seen = await self._calls.call(target.node, GUESTS_ARRIVAL, check, _CHECK_TIMEOUT_S)
+                found += (GuestObstacle(x, seen.obstacle) for x in guests if seen.obstacle)
+                found += seen.guests
+            except MdclusterError as error:
+                log.warning("cannot check the guests on %s: %s", order.peer, error)
+        sending.refusals = tuple(x._replace(text=f"on {order.peer}, {x.text}") for x in found)
         self._on_checked()
 
-    # --- the check -------------------------------------------------------------------------------
+    # --- on the target ---------------------------------------------------------------------------
 
-    async def _on_outlook(self, _: NodeId, key: str) -> ArrivalOutlook:
-        failover = self._failover(key)
-        if not (failover and failover.ownership):
+    async def _on_outlook(self, caller: NodeId, key: str) -> ArrivalOutlook:
+        if not ((failover := self._failover(key)) and failover.ownership):
             return ArrivalOutlook()
-        owner, texts = failover.ownership.owner.node, []
-        for guest in guest_names(failover):
+        owner = self._node.env.name_of(failover.ownership.owner.node)
+        found = await self._on_arrival(
+            caller, MoveCheck.of(failover, owner, "", guest_names(failover))
+        )
+        return ArrivalOutlook(obstacles.as_text(found), found.warnings)
+
+    async def _on_arrival(self, _: NodeId, check: MoveCheck) -> MoveOutlook:
+        key, source = check.failover, self._node.stable_state.cluster.voter_named(check.source)
+        if not ((failover := self._failover(key)) and source and source.node):
+            return MoveOutlook()
+        if self._settings().failover.start_program:
+            return MoveOutlook(obstacles.PROGRAM_OBSTACLE)
+        texts = []
+        for guest in check.guests(failover):
             request, timeout_s = GuestRequest(key, guest), _STEP_TIMEOUT_MS / 1000
-            texts.append(await self._calls.call(owner, GUESTS_RUNNING_XML, request, timeout_s))
+            texts.append(
+                await self._calls.call(source.node, GUESTS_RUNNING_XML, request, timeout_s)
+            )
         files, spec = self._files, self._spec_of(failover.config.services)
 
-        def examine() -> ArrivalOutlook:
-            domains = [parse_domain(one) for one in texts if one]
-            namesakes = self._inspector.namesakes(failover.key, domains, is_holder=False)
-            found = *(one.text for one in namesakes), *obstacles.of_arrival(files, domains, spec)
-            return ArrivalOutlook(obstacles.summary(found), (*_warnings(domains),))
+        def examine() -> MoveOutlook:
+            domains, fitting = [parse_domain(one) for one in texts if one], list[Domain]()
+            runs = (run for run in self._mailbox.report().runs if run.job.group == key)
+            names = {one.name for one in domains}
+            found = [one for run in runs for one in run.duty.refused if one.guest in names]
+            for domain in domains:
+                namesakes = self._inspector.namesakes(failover.key, [domain], is_holder=False)
+                own = [*(x.text for x in namesakes), *obstacles.of_arrival(files, [domain], spec)]
+                if lack := memory.shortfall(files, [*fitting, domain]):
+                    own.append(f"{domain.name} does not fit: {lack}")
+                found += (GuestObstacle(domain.name, text) for text in own)
+                fitting += [] if own else [domain]
+            return MoveOutlook(None, (*found,), (*_warnings(domains),))
 
         return await self._in_thread(key, examine)
 

@@ -18,15 +18,16 @@ from mdcluster.core.model import failover as model
 from mdcluster.core.model.failover import Action, Readiness, ServiceState
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
-from mdcluster.core.rules.failover.lifecycle import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
 from mdcluster.core.rules.forecast.facts import Difference
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests.reactions import statuses_of
 from mdcluster.failover.model import questions
 from mdcluster.failover.model.differences import difference
+from mdcluster.failover.model.guests import MoveCheck, MoveOutlook, PowerRequest
 from mdcluster.failover.model.layout import source_of
 from mdcluster.failover.model.names import full_unit_name
-from mdcluster.failover.model.questions import Move, Question
+from mdcluster.failover.model.questions import GuestsMove, Move, Question
 from mdcluster.failover.model.records import (
     Assignment,
     HostSetup,
@@ -41,6 +42,7 @@ from mdcluster.failover.model.records import (
 from mdcluster.fence.service_locks import lock_path
 from mdcluster.handlers.failover.arrivals import Arrivals
 from mdcluster.handlers.failover.guest_checks import Inspector
+from mdcluster.handlers.failover.guest_memory import GuestMemory
 from mdcluster.handlers.failover.launcher import POLL_S, Launcher
 from mdcluster.handlers.failover.pools import Pools
 from mdcluster.handlers.failover.queries import HostQueries
@@ -55,7 +57,10 @@ from mdcluster.runtime.calls import (
     FAILOVER_NFS_CHECK,
     FAILOVER_PROGRAM_CHECK,
     FAILOVER_STACK,
+    FAILOVER_STATUS,
     FAILOVER_USERS,
+    GUEST_POWER,
+    GUESTS_DEPARTURE,
 )
 from mdcluster.runtime.loop import Runtime
 from mdcluster.scheduling.tasks import start_job, start_monitor
@@ -64,6 +69,7 @@ log = logging.getLogger("mdcluster.daemon")
 
 CHECK_TIMEOUT_S: Final = 28.0
 MIGRATION_CHECK_TIMEOUT_S: Final = 55.0
+POWER_TIMEOUT_S: Final = 145.0
 USERS_TIMEOUT_S: Final = 9.0
 USERS_NAMED_MAX: Final = 8
 LINGER_S: Final = 30.0
@@ -98,9 +104,8 @@ class AgentLink:
         self._sets = SetExchange(node, runtime, mesh, mailbox, settings, on_change)
         self._pools = Pools(node, calls, runtime.guest_area, self._sets, mailbox, on_change)
         self.guest_checks = Inspector(node, calls, mesh, self._pools, settings, spec_of)
-        self._arrivals = Arrivals(
-            node, calls, settings, spec_of, self.guest_checks, self._tell_core
-        )
+        self._arrivals = Arrivals(node, calls, settings, spec_of, self.guest_checks, self.publish)
+        self._memory = GuestMemory(calls, self._pools, settings, self._tell_core)
 
     def start(self) -> None:
         runtime, on_stored = self._runtime, self._runtime.on_cluster_stored
@@ -119,6 +124,9 @@ class AgentLink:
         calls.serve(FAILOVER_LAYER_CHECK, self._on_layer_check)
         calls.serve(FAILOVER_USERS, self._on_users)
         calls.serve(FAILOVER_MIGRATION_CHECK, self._on_migration_check)
+        calls.serve(FAILOVER_STATUS, self._on_status)
+        calls.serve(GUESTS_DEPARTURE, self._on_departure)
+        calls.serve(GUEST_POWER, self._on_power)
         runtime.route(ControlServices, self._on_order)
         runtime.route(AllowServices, self._on_lease)
         runtime.route(RebootHost, self._on_reboot)
@@ -128,6 +136,7 @@ class AgentLink:
         self._task = start_monitor("failover agent link", self._stay_connected)
 
     async def close(self) -> None:
+        self._memory.close()
         self._pools.close()
         self._sets.close()
         self._task.cancel()
@@ -167,7 +176,7 @@ class AgentLink:
             job = Job(order.group, order.epoch, order.action, spec, lock, order.revision)
         elif order.revision > job.revision:
             job = job._replace(spec=spec, revision=order.revision)
-        if order.turn > job.assignment.turn:
+        if order.action is Action.RUN and order.turn >= job.assignment.turn:
             assignment = Assignment(order.turn, order.duty, order.peer, order.share)
             job = job._replace(assignment=assignment)
         self._jobs[order.group] = job.escalated(order.action)
@@ -215,11 +224,14 @@ class AgentLink:
         failovers = {failover.key for failover in self._node.stable_state.cluster.failovers}
         down = {x.job[:2] for x in self._report.runs if x.state is ServiceState.DOWN}
         self._jobs = {
-            failover: job
+            failover: job._replace(
+                assignment=self._arrivals.with_refusals(failover, job.assignment)
+            )
             for failover, job in self._jobs.items()
             if failover in failovers or (failover, job.epoch) not in down
         }
         self._pools.update()
+        self._memory.update()
         plan = Plan(
             self._setup(), self._candidacies(), (*self._jobs.values(),), self._reboot_reason
         )
@@ -332,7 +344,8 @@ class AgentLink:
             for failover in self._node.stable_state.cluster.failovers
             if (detail := details.get(self._name_of(failover.key)))
         )
-        if (observed := ServicesObserved(readiness, statuses, unfit)) != self._observed:
+        observed = ServicesObserved(readiness, statuses, unfit, self._memory.mib)
+        if observed != self._observed:
             self._observed = observed
             self._runtime.feed(observed)
 
@@ -353,7 +366,6 @@ class AgentLink:
         status = replace(status, guests=statuses_of(run), pool=self._pools.names(run))
         status = replace(status, definitions=self._sets.definitions(failover))
         status = replace(status, turn=run.duty.turn, duty_error=clipped(run.duty.error))
-        status = self._arrivals.with_finding(status)
         if run.state is ServiceState.UP and run.duty.step:
             status = replace(status, step=clipped(run.duty.step))
         return replace(status, revision=run.job.revision, change_error=run.change_error)
@@ -442,14 +454,35 @@ class AgentLink:
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, self._forget_check)
 
+    async def _on_status(self, _: NodeId, key: str) -> model.ServiceStatus | None:
+        statuses = self._observed.statuses if self._observed else ()
+        return next((one for one in statuses if one.group == key), None)
+
     async def _on_migration_check(self, caller: NodeId, move: Move) -> str | None:
+        self._require_voters(caller, move.peer)
+        return await self._ask_within(questions.MIGRATION_OBSTACLE, move, MIGRATION_CHECK_TIMEOUT_S)
+
+    async def _on_departure(self, caller: NodeId, check: MoveCheck) -> MoveOutlook:
+        self._require_voters(caller, check.target)
+        if (failover := failover_of(self._node.stable_state.cluster, check.failover)) is None:
+            return MoveOutlook()
+        move = GuestsMove(check.failover, check.target, check.guests(failover))
+        return await self._ask_within(questions.DEPARTURE, move, MIGRATION_CHECK_TIMEOUT_S)
+
+    def _require_voters(self, caller: NodeId, peer: str) -> None:
+        """The agent connects to the peer as root, so it must be one of the cluster's own nodes."""
         cluster = self._node.stable_state.cluster
-        # The agent connects to the peer as root, so it must be one of the cluster's own nodes.
-        if not (cluster.voter(caller) and cluster.voter_named(move.peer)):
+        if not (cluster.voter(caller) and cluster.voter_named(peer)):
             raise MdclusterError("guests migrate only between voters")
+
+    async def _on_power(self, caller: NodeId, request: PowerRequest) -> str | None:
+        if not self._node.stable_state.cluster.voter(caller):
+            raise MdclusterError("only a voter can start and stop guests; run the command on one")
+        return await self._ask_within(questions.POWER, request, POWER_TIMEOUT_S)
+
+    async def _ask_within[A, R](self, question: Question[A, R], argument: A, limit_s: float) -> R:
         try:
-            asking = self._ask(questions.MIGRATION_OBSTACLE, move)
-            return await asyncio.wait_for(asking, MIGRATION_CHECK_TIMEOUT_S)
+            return await asyncio.wait_for(self._ask(question, argument), limit_s)
         except TimeoutError:
             raise MdclusterError("the failover agent does not answer") from None
 

@@ -6,6 +6,7 @@ the area has. On any candidate, it keeps the area's definitions at hand for the 
 
 import asyncio
 import logging
+import shlex
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -14,7 +15,9 @@ from typing import Final, NamedTuple
 
 from mdcluster.core.model.failover import Action, Failover, Order
 from mdcluster.core.model.ids import ArrayId, NodeId
+from mdcluster.core.model.places import GuestPlace
 from mdcluster.core.node import Node
+from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.guests import guest_names, has_guests
 from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
 from mdcluster.core.rules.failover.places import as_seen_by
@@ -160,8 +163,30 @@ class Pools:
         found = list[ListedGuest]()
         for failover in self.failovers():
             uuids = {one.domain.name: one.domain.uuid for one in self.definitions(failover.key)}
-            found += (ListedGuest(name, uuids.get(name, "")) for name in guest_names(failover))
+            placed = places.places_by_name(failover)
+            for name in guest_names(failover):
+                if place := placed.get(name):
+                    found.append(ListedGuest(name, place.uuid, self._advice(failover, name, place)))
+                else:
+                    found.append(ListedGuest(name, uuids.get(name, "")))
+            # Until the owner has reported a new or renamed guest, only the area has its name.
+            found += (ListedGuest(*one) for one in uuids.items() if placed and one[0] not in placed)
         return (*found,)
+
+    def _advice(self, failover: Failover, guest: str, place: GuestPlace) -> str:
+        """Return what libvirt's hook on this host says to somebody who starts the guest."""
+        node, name_of = places.node_of(failover, place), self._node.env.name_of
+        cause = "its failover does not run it on this host"
+        if place.is_moving and (move := failover.move):
+            route = f"from {name_of(move.source)} to {name_of(move.target)}"
+            return f"{cause} now, since it is moving {route}; start it afterwards"
+        if node is None or node == self._me:
+            return ""
+        state = self._node.stable_state.array(failover.key)
+        array = state.name if state else failover.key
+        subject = f"{array}/{guest}" if places.can_spread(failover) else array
+        move_here = shlex.join(("mdcadm", "--failover-move", subject, self._node.config.name))
+        return f"{cause}, but on {name_of(node)}; start it there, or run {move_here}"
 
     def names(self, run: Progress) -> tuple[str, ...] | None:
         """Return the guests for the cluster's state, or None to leave that as it is.
@@ -238,7 +263,8 @@ class Pools:
                         await pool.wake.wait()
 
     def _summary(self, key: ArrayId, pool: _Pool) -> object:
-        return pool.order, pool.is_stored, {*(pool.digests or ())}, self._sets.is_copied(key)
+        names = {one.domain.name for one in self.definitions(key)}
+        return pool.order, pool.is_stored, {*(pool.digests or ())}, names, self._sets.is_copied(key)
 
     async def _round(self, key: ArrayId, pool: _Pool) -> None:
         if (failover := failover_of(self._node.stable_state.cluster, key)) is None:
@@ -248,7 +274,9 @@ class Pools:
         if not (order and held and (held.owner.node, held.epoch) == (self._me, order.epoch)):
             order = pool.order = None
         try:
-            has_all = order is not None and _is_all_home(_run_in(self._report, key), order)
+            has_all = order is not None and _is_all_home(
+                failover, _run_in(self._report, key), order
+            )
             may_be_lost = has_all or (order is not None and bool(failover.importer))
             index = await self._index(key, may_be_lost=may_be_lost)
             await self._load(key, pool, index, is_holder=order is not None)
@@ -315,6 +343,9 @@ class Pools:
 
     def _instruct(self, failover: Failover, pool: _Pool, order: Order) -> None:
         is_import = failover.importer == self._node.config.name
+        # After a failure, a write of this host may still be on its way to the area.
+        run = None if pool.failing_since_ms else _run_in(self._report, failover.key)
+        deleted = tuple(x for x in (run.deleted if run else ()) if x not in (pool.digests or ()))
         before, pool.order = (
             pool.order,
             PoolOrder(
@@ -327,6 +358,7 @@ class Pools:
                 is_import,
                 is_fixed=bool(failover.definitions),
                 error="" if is_import or not failover.importer else _not_imported(failover),
+                deleted=deleted,
             ),
         )
         if pool.order != before:
@@ -385,19 +417,24 @@ class Pools:
 
 
 def _holders(failover: Failover) -> set[NodeId]:
-    holdings = failover.ownership, failover.migration.holding if failover.migration else None
-    return {one.owner.node for one in holdings if one}
+    return {x for x in places.holder_nodes(failover) if as_seen_by(failover, x).ownership}
 
 
 def _run_in(report: Report, key: str) -> Progress | None:
     return next((run for run in report.runs if run.job.group == key), None)
 
 
-def _is_all_home(run: Progress | None, order: Order) -> bool:
-    """A run of an earlier epoch does not count, since the next one inherits none of its guests."""
+def _is_all_home(failover: Failover, run: Progress | None, order: Order) -> bool:
+    """Return whether this host has all guests, apart from those that other holders store again.
+
+    A run of an earlier epoch does not count, since the next one inherits none of its guests.
+    """
     if run is None or run.pool is None or run.job.epoch != order.epoch:
         return False
-    return {*run.pool} <= {one.name for one in run.guests if one.digest}
+    foreign = order.share.foreign if order.share else ()
+    held = {x.uuid for x in failover.places or () if x.uuid in foreign and not x.is_stranded}
+    others = {one.name for one in run.members if one.uuid in held}
+    return {*run.pool} - others <= {one.name for one in run.guests if one.digest}
 
 
 def _wanted(run: Progress | None) -> dict[str, str | None]:

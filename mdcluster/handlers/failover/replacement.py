@@ -19,9 +19,9 @@ import socket
 from typing import Final
 
 from mdcluster.control.credentials import peer_pid
-from mdcluster.core.model.failover import Action, Duty, ServiceState
+from mdcluster.core.model.failover import Action, ServiceState
 from mdcluster.failover.model.installation import is_outdated
-from mdcluster.failover.model.records import Job, Plan, Progress, Report
+from mdcluster.failover.model.records import Assignment, Job, Plan, Progress, Report
 from mdcluster.handlers.failover.launcher import Launcher
 from mdcluster.host import linux_calls
 from mdcluster.scheduling.clock import boottime_ms
@@ -87,8 +87,13 @@ def is_steady(plan: Plan, report: Report) -> bool:
 def _is_watched(run: Progress, job: Job) -> bool:
     is_running = run.is_started and job.action is run.job.action is Action.RUN
     is_changing = run.change is not None or job.revision > run.job.revision
-    is_migrating = job.assignment.duty is not Duty.ALONE or bool(run.duty.guest)
-    return is_running and not is_changing and not is_migrating
+    return is_running and not is_changing and not _is_in_move(run, job.assignment)
+
+
+def _is_in_move(run: Progress, assignment: Assignment) -> bool:
+    if assignment.share is None:
+        return not assignment.may_change or bool(run.duty.in_transit)
+    return run.duty.turn != assignment.turn or bool(assignment.share.moving)
 
 
 def _has_hung_up(connection: socket.socket) -> bool:

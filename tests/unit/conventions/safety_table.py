@@ -239,9 +239,13 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "failover/agent/run:Run._tell_parts": Harmless(
         "Another host gets the array only after a stop or a fence."),
     "failover/agent/run:Run._try_to_stop": Harmless("No other host mounts the array meanwhile."),
-    "failover/guests/duties:Duties._end_transfer": Harmless(
+    "failover/guests/handover:Handover._hold_back": Harmless(
         "A failed migration leaves one running copy."),
-    "failover/guests/duties:Duties._kill_arrivals": Harmless("That copy has never run."),
+    "failover/guests/handover:Handover._kill": Harmless(
+        "The guest loses its power, and restarts on the same disks."),
+    "failover/guests/duties:Duties.end_arrivals": Harmless("That copy has never run."),
+    "failover/guests/part:Guests._send": Harmless("The guests that are due start later."),
+    "failover/guests/part:Guests._watch": Prevented("The agent kills the second copy."),
     "failover/guests/part:Guests._tend": Harmless("The guest restarts on the same disks."),
     "failover/guests/sending:GuestMigration._resume": Harmless("The guest stays paused."),
     "failover/host/commands:CommandOutcome.logged_summary": Harmless(
@@ -310,7 +314,7 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
         "A dry run shows the forecast's warnings."),
     "handlers/failover/pools:Pools._note_failure": Fault(
         "It is tried again. A guest's newest files are lost only if its owner dies first."),
-    "handlers/failover/arrivals:Arrivals._check": Harmless(
+    "handlers/failover/arrivals:Arrivals._ask_target": Harmless(
         "A migration that then fails leaves one running copy."),
     "handlers/failover/arrivals:_warnings": Harmless("Clients must connect to the guest again."),
     "handlers/failover/candidates:warnings": Harmless(

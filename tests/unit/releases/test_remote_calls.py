@@ -17,7 +17,15 @@ from mdcluster.control.storage_test import StorageTestOp, StorageTestStep
 from mdcluster.core.model.failover import Layer, LayerKind, Services, Unfitness, Volume
 from mdcluster.core.rules.forecast.facts import NodeFacts
 from mdcluster.failover.model import questions, records
-from mdcluster.failover.model.guests import ArrivalOutlook, Draft, GuestRequest, PreparedGuests
+from mdcluster.failover.model.guests import (
+    ArrivalOutlook,
+    Draft,
+    GuestRequest,
+    MoveCheck,
+    MoveOutlook,
+    PowerRequest,
+    PreparedGuests,
+)
 from mdcluster.failover.model.questions import Move, Question
 from mdcluster.failover.model.records import Mailbox, Spec, Transient, json_line
 from mdcluster.failover.model.stacks import StorageStack
@@ -110,6 +118,11 @@ EXCHANGES = [
     (set_exchange.GUESTS_PACK, "t", "t", "d", '"d"'),
     (set_exchange.GUESTS_CHECK, "t", "t", "", '""'),
 ]
+CHECK = MoveCheck("r", "a", "b", 5)
+CHECK_TEXT = '{"failover": "r", "source": "a", "target": "b", "guest_bits": 5}'
+OUTLOOK_TEXT = '{"obstacle": null, "guests": [], "warnings": []}'
+POWER = PowerRequest("r", "web", is_on=True)
+POWER_TEXT = '{"failover": "r", "guest": "web", "is_on": true, "is_forced": false}'
 # Their callers tolerate a refusal, or use them only at this release's feature level.
 NEW_EXCHANGES = [
     (calls.MAY_ASSEMBLE, "r", "r", True, "true"),
@@ -128,6 +141,11 @@ NEW_EXCHANGES = [
     ),
     (calls.GUEST_AREA_CHANGES, ChangesPart("t", 0), '{"token": "t", "offset_bytes": 0}', "", '""'),
     (calls.GUESTS_OUTLOOK, "r", "r", ArrivalOutlook(), '{"obstacle": null, "warnings": []}'),
+    (calls.GUESTS_DEPARTURE, CHECK, CHECK_TEXT, MoveOutlook(), OUTLOOK_TEXT),
+    (calls.GUESTS_ARRIVAL, CHECK, CHECK_TEXT, MoveOutlook(), OUTLOOK_TEXT),
+    (calls.GUESTS_MEMORY, None, "", 64, "64"),
+    (calls.GUEST_POWER, POWER, POWER_TEXT, None, '""'),
+    (calls.FAILOVER_STATUS, "r", "r", None, "null"),
     (calls.GUESTS_RUNNING_XML, GuestRequest("r", "a b"), "r/a b", "<domain/>", '"<domain/>"'),
 ]
 OLD_CLASSES = {
@@ -139,7 +157,7 @@ OLD_CLASSES = {
     StorageStack: "requests._failover.stacks Stack",
     Offer: "daemon._guests.copies Offer",
 }
-NEW_FACTS = ', "has_programs": null'
+NEW_FACTS = ', "has_programs": null, "memory_mib": 0'
 """The previous release ignores unknown keys in a node's facts."""
 REWRITE = """
 import importlib, json, sys
@@ -165,6 +183,8 @@ QUESTIONS = [
     (questions.OTHER_USERS, "r", '{"users": "r"}', [[]]),
     (questions.TRANSIENT, "r", '{"transient": "r"}', [Transient()]),
 ]
+# An agent of the previous release gives an answer that cannot be read, which the daemon reports.
+NEW_QUESTIONS = {questions.DEPARTURE, questions.POWER}
 
 
 @pytest.fixture(scope="module")
@@ -210,7 +230,7 @@ async def exchange(call, argument, result):
 
 def test_each_call_and_question_has_a_row():
     assert {row[0] for row in EXCHANGES + NEW_EXCHANGES} == all_calls()
-    assert {row[0] for row in QUESTIONS} == declared(questions, Question)
+    assert {row[0] for row in QUESTIONS} | NEW_QUESTIONS == declared(questions, Question)
 
 
 @pytest.mark.usefixtures("old_python")

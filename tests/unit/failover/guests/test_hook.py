@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -28,7 +29,8 @@ class HookHost:
 
     def __init__(self, root, monkeypatch):
         self._root, self._monkeypatch = root, monkeypatch
-        self.failover, self.calls = {"name": "pool", "libvirt": True}, []
+        self.failover, self.calls = {"name": "pool", "libvirt": True, "owner": "a"}, []
+        self.cluster = {"writer": "a", "node": "a", "feature_level": 10}
         block = root / "sys/class/block"
         self._write("sys/class/block/md_pool/md/metadata_version", "external:mdcluster\n")
         self._write("sys/class/block/md_pool/md_pool1/partition")
@@ -60,7 +62,7 @@ class HookHost:
         self.calls.append(argv[2:])
         arrays = [{"name": "pool", "exclusive": True, "failover": self.failover}]
         arrays.append({"name": "pool2", "exclusive": True})
-        return json.dumps({"arrays": arrays, "writer": "a"})
+        return json.dumps({"arrays": arrays, **self.cluster})
 
     def mark(self, name, text=""):
         self._write(f"run/failover-1/guests/{name}", text)
@@ -97,7 +99,8 @@ def test_a_new_guest_starts_on_the_owner_even_without_the_daemon(host, disk):
 def test_no_new_guest_starts_during_a_migration(host, disk):
     for mark in ("pool.takes-guests", "pool.shared"):  # The agent withdraws the first only then.
         host.mark(mark)
-    assert all("two hosts have pool" in host.refusal(step, disk) for step in STARTS)
+    host.failover["migration"] = "sending"
+    assert all("no new guest during a move" in host.refusal(step, disk) for step in STARTS)
     assert not any(host.refusal(step, disk) for step in ("release", "reconnect"))
 
 
@@ -108,8 +111,32 @@ def test_no_new_guest_starts_while_the_failover_stops(host, disk):
 
 def test_a_standby_names_the_owner_as_the_place(host):
     host.deactivate()
-    assert "start it on the owner" in host.refusal("prepare", "/dev/md/pool1")
+    host.cluster["node"] = "b 2"
+    cure = "its owner a; install it there, or run mdcadm --failover-move pool 'b 2' --owner-only"
+    assert host.refusal("prepare", "/dev/md/pool1").endswith(cure)
     assert "--failover-move" in host.refusal("migrate", "/dev/md/pool1")
+
+
+def test_another_holder_names_the_owner_and_refuses_even_without_the_daemon(host, monkeypatch):
+    host.mark("pool.shared")
+    host.cluster["node"] = "b"
+    assert host.refusal("prepare", "/dev/guests/new").endswith("pool b --owner-only")
+    monkeypatch.setattr(subprocess, "check_output", Mock(side_effect=FileNotFoundError))
+    assert "takes no new guest on this host now" in host.refusal("prepare", "/dev/guests/new")
+
+
+def test_the_owner_names_an_unfinished_upgrade(host):
+    host.cluster["feature_level"] = 9
+    assert "until every node is upgraded" in host.refusal("prepare", "/dev/guests/new")
+
+
+def test_the_owner_starts_no_guest_of_another_host_under_any_name(host, tmp_path):
+    host.mark("pool.takes-guests")
+    Permits(tmp_path / "run/failover-1").list_only([ListedGuest("db", guest_uuid("db"), "on b")])
+    for name in ("db", "former"):
+        refusals = {host.refusal(x, "/dev/guests/new", name, guest_uuid("db")) for x in STARTS}
+        assert refusals == {"on b"}
+    assert "of this name" in host.refusal("prepare", "/dev/guests/new", "db", guest_uuid("new"))
 
 
 def test_a_failover_without_guests_is_advised_to_run_them(host):

@@ -1,52 +1,14 @@
-"""The settings, volumes, devices, jobs and CPUs that keep a failover's guests from migrating."""
+"""The devices, jobs and CPUs that keep a failover's guests from migrating."""
 
 import pytest
 
-from mdcluster.core.model.failover import Action, Layer, LayerKind
+from mdcluster.core.model.failover import Action
 from mdcluster.failover.guests import migratable, obstacles
 from mdcluster.failover.guests.domain import parse_domain
-from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.host.host import Host
-from mdcluster.failover.model.records import HostSetup, Job, Progress, Spec, VolumeSpec
-from tests.support.failover_host import FakeHost
+from mdcluster.failover.model.records import HostSetup, Job, Progress
 from tests.support.guest_hosts import SPEC as ON_R
 from tests.support.mock_libvirt import disk_xml, guest_xml
-
-SPEC = Spec((VolumeSpec("pool"),), layers=(Layer(LayerKind.LVM, "guests"),), guests=("web",))
-PLAIN = "  WARNING: any\n  db|-wi-ao----|linear\n  mail|-wi-------|striped\n"
-
-
-class LvmHost(FakeHost):
-    listing = CommandOutcome(0, PLAIN)
-
-    async def run(self, *_):
-        return self.listing
-
-    async def obstacle(self, **settings):
-        progress = Progress(Job("g", 1, Action.RUN, SPEC), HostSetup("a", **settings))
-        return await obstacles.of_sharing(self.host, self, progress)
-
-
-async def test_linear_and_striped_volumes_can_be_shared(tmp_path):
-    assert await LvmHost(tmp_path).obstacle() is None
-
-
-@pytest.mark.parametrize(
-    "row",
-    ["twi---tz--|thin-pool", "Vwi-aotz--|thin", "owi-aos---|linear", "swi-a-s---|linear"],
-)
-async def test_a_thin_volume_or_a_snapshot_cannot(tmp_path, row):
-    (host := LvmHost(tmp_path)).listing = CommandOutcome(0, f"{PLAIN}  web|{row}\n")
-    assert "guests/web" in await host.obstacle()
-
-
-async def test_volumes_that_cannot_be_listed_are_not_shared(tmp_path):
-    (host := LvmHost(tmp_path)).listing = CommandOutcome(5, "no such group")
-    assert "lvs has failed" in await host.obstacle()
-
-
-async def test_a_start_program_cannot_run_twice(tmp_path):
-    assert "start_program" in await LvmHost(tmp_path).obstacle(start_program="/bin/true")
 
 
 def running(devices="", extra="", **options):
@@ -113,7 +75,10 @@ async def obstacle_of_move(host):
     setup = HostSetup("a", True, virsh_program=str(host.program))
     progress = Progress(Job("g", 1, Action.RUN, ON_R), setup)
     agent_host = Host(host.root, host.mailbox, None, None, None, None, None)
-    return await obstacles.of_move(agent_host, host.commands, progress, "b")
+    move = ON_R.guests, "b"
+    found = await obstacles.of_departure(agent_host, host.commands, progress, move, {}.get)
+    assert {one.guest for one in found.guests} <= {"db"}
+    return obstacles.as_text(found)
 
 
 async def test_the_last_guests_jobs_snapshots_and_overlays_are_found(host):

@@ -162,9 +162,9 @@ async def test_a_guest_without_a_whole_bundle_starts_only_on_its_author(hosts, p
     await part.stop()
     a.area[guest_uuid("web")] = encode(a.stored("web").stub())
     a.area[guest_uuid("db")] = b"damaged"
-    with pytest.raises(PartError, match="db does not run: its definition on the array is damaged"):
+    with pytest.raises(PartError, match=r"web does not run: .* move it to a, where it last ran"):
         await b.own(epoch=2).is_up()
-    assert "move the failover to a, where it last ran" in b.note("web").detail
+    assert "its definition on the array is damaged" in b.note("db").detail
     assert await a.own(epoch=3).is_up()
     assert a.running() == ["web"] and not a.stored("web").is_stub
 
