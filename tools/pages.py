@@ -117,17 +117,32 @@ _mdcadm() {{
       case "$cur" in
         -*) words="{options}" ;;
         *) COMPREPLY=($(compgen -W "$(_mdcadm_names arrays)" -- "$cur") $(compgen -f -- "$cur"))
+           case " ${{COMP_WORDS[*]}} " in
+             *" --failover-move "*) _mdcadm_add guests; _mdcadm_add nodes ;;
+             *" --failover-stop "*|*" --failover-resume "*) _mdcadm_add guests ;;
+           esac
            return ;;
       esac ;;
   esac
   COMPREPLY=($(compgen -W "$words" -- "$cur"))
 }}
-# Names of the cluster's arrays or nodes; nothing where no daemon answers.
+# A guest may have any name, so it must not pass through compgen, which expands its words.
+_mdcadm_add() {{
+  local name
+  while IFS= read -r name; do
+    name=${{name//'\\"'/'"'}}
+    printf -v name %b "$name"
+    if [[ $name == "$cur"* ]]; then COMPREPLY+=("$name"); fi
+  done < <(_mdcadm_names "$1")
+}}
+# Names of the cluster's arrays, nodes or guests; nothing where no daemon answers.
 _mdcadm_names() {{
   case "$1" in
     arrays) mdcadm --detail --scan --json 2>/dev/null |
       sed -n 's|^      "name": "\\(.*\\)",$|/dev/md/\\1|p' ;;
     nodes) mdcadm --cluster --json 2>/dev/null | sed -n 's/^      "name": "\\(.*\\)",$/\\1/p' ;;
+    guests) mdcadm --cluster --json 2>/dev/null |
+      sed -n '/^      "guests": \\[$/,/^      \\]/s/^          "name": "\\(.*\\)",$/\\1/p' ;;
   esac
 }}
 complete -o filenames -F _mdcadm mdcadm

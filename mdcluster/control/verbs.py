@@ -78,6 +78,8 @@ class Verb(StrEnum):
     FAILOVER_RESUME = "failover_resume"
     FAILOVER_STOP = "failover_stop"
     FAILOVER_REMOVE = "failover_remove"
+    GUEST_STOP = "guest_stop"
+    GUEST_START = "guest_start"
     DRAIN = "drain"
     UNDRAIN = "undrain"
     WHAT_IF = "what_if"
@@ -427,6 +429,17 @@ class FailoverMoveArgs(NamedTuple):
     node: str
     force: bool = False  # end the other users of its mounts and arrays, and try an unfit node
     cold: bool = False  # shut its guests down instead of migrating them
+    guests: tuple[str, ...] | None = None  # None moves all guests and the owner's role.
+    owner_only: bool = False  # True makes `node` the owner, and moves no guest.
+
+
+class GuestArgs(NamedTuple):
+    """Starts or shuts down one guest of the failover of `array`, on the node that has it."""
+
+    proposal: str  # a unique ID for this request
+    array: str
+    guest: str
+    force: bool = False  # True lets `guest_stop` turn the guest off at once.
 
 
 ChangeArgs = (
@@ -456,6 +469,7 @@ ChangeArgs = (
     | SyncBudgetArgs
     | FailoverArgs
     | FailoverMoveArgs
+    | GuestArgs
 )
 """Arguments of the requests that change something. A retry must repeat the ID in `proposal`."""
 Args = (
@@ -528,6 +542,8 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.FAILOVER_RESUME: ArrayModeArgs,
     Verb.FAILOVER_STOP: ArrayModeArgs,
     Verb.FAILOVER_REMOVE: ArrayModeArgs,
+    Verb.GUEST_STOP: GuestArgs,
+    Verb.GUEST_START: GuestArgs,
     Verb.DRAIN: NodeArgs,
     Verb.UNDRAIN: NodeArgs,
     Verb.CLEAR_FAILURES: NodeArgs,

@@ -16,6 +16,7 @@ from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers.continue_without import ContinueWithoutRequest
 from mdcluster.handlers.failover.commands import FailoverCommands
+from mdcluster.handlers.failover.guest_power import GUEST_VERBS, GuestPower
 from mdcluster.handlers.fence_ack import confirm_fencing, nodes_to_confirm
 from mdcluster.handlers.forecast.lookout import Lookout
 from mdcluster.handlers.health_monitor import HealthMonitor
@@ -102,6 +103,11 @@ class Dispatcher:
         for verb in FAILOVER_VERBS:  # These also wait for the services.
             propose, plan = partial(failover.answer, verb), partial(failover.plan, verb)
             self.handlers_by_verb[verb] = VerbHandlers(propose, plan)
+        power = GuestPower(node)
+        for verb in GUEST_VERBS:
+            self.handlers_by_verb[verb] = VerbHandlers(
+                partial(power.answer, verb), partial(power.plan, verb)
+            )
 
     async def handle(self, request: Request, sink: ReplySink) -> None:
         """Answer the request through `sink`. Raise MdclusterError to refuse it."""

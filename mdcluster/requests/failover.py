@@ -1,5 +1,6 @@
 """The change for each failover verb."""
 
+import difflib
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -10,18 +11,21 @@ from mdcluster.core.model.changes import (
     ClearFailures,
     FailoverChange,
     MoveFailover,
+    MoveGuests,
     SetDrained,
     SetFailover,
     SetFailoverMode,
 )
 from mdcluster.core.model.failover import FailoverConfig, Mode, Services, Volume
 from mdcluster.core.model.reasons import Code, Refusal
+from mdcluster.core.rules.failover import guests as guest_records
 from mdcluster.core.rules.failover.lifecycle import failover_of, settings_refusal
 from mdcluster.core.view import NodeView
 from mdcluster.errors import RequestError
 from mdcluster.failover.model import values
 from mdcluster.failover.model.guests import guest_names
 from mdcluster.failover.model.stacks import AUTO, StorageStack, with_stack
+from mdcluster.formatting import excerpt
 from mdcluster.requests.names import find_array, find_nodes
 from mdcluster.status.views import array_states, connected_nodes, node_names
 
@@ -44,11 +48,38 @@ def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> Failov
     state = find_array(array_states(view), args.array)
     if isinstance(args, ArrayModeArgs):
         return SetFailoverMode(state.uuid, MODE_BY_VERB[verb])
+    return _move(args, state, view)
+
+
+def _move(args: FailoverMoveArgs, state: ArrayState, view: NodeView) -> MoveFailover | MoveGuests:
+    guests = None if args.guests is None else tuple(dict.fromkeys(args.guests))
+    if guests == ():
+        raise RequestError("name at least one guest, or leave out the list to move all")
+    if args.owner_only and (guests or args.cold):
+        raise RequestError("a move of only the owner's role takes no guest, and is never cold")
+    if guests:
+        require_guests(view, state, guests)
     voter = view.cluster.voter_named(name := node_name(args.node, view))
     if voter and voter.node not in connected_nodes(view):
-        cause = f"cannot move {state.name} to {name}, which is not connected"
+        cause = (
+            f"cannot move {', '.join(guests or (state.name,))} to {name}, which is not connected"
+        )
         raise RequestError(Refusal(Code.PREPARE_FAILED, cause, "see mdcadm --cluster"))
-    return MoveFailover(state.uuid, name, args.cold)
+    if guests:
+        return MoveGuests(state.uuid, guests, name, args.cold)
+    return MoveFailover(state.uuid, name, args.cold, args.owner_only)
+
+
+def require_guests(view: NodeView, state: ArrayState, names: Iterable[str]) -> None:
+    """Refuse a name that is not a guest of the array's failover."""
+    failover = failover_of(view.cluster, state.uuid)
+    known = guest_records.guest_names(failover) if failover else ()
+    for name in (one for one in names if one not in known):
+        close = difflib.get_close_matches(name, known, n=1)
+        hint = f"did you mean {close[0]}?" if close else "see mdcadm --cluster"
+        raise RequestError(
+            Refusal(Code.NOT_FOUND, f"{state.name} has no guest {excerpt(name)}", hint)
+        )
 
 
 def clearing_change(args: NodeArgs, view: NodeView) -> ClearFailures:

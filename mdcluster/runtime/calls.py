@@ -27,7 +27,6 @@ from mdcluster.core.model.failover import Services, ServiceStatus
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.forecast.facts import NodeFacts
 from mdcluster.failover.model.guests import (
-    ArrivalOutlook,
     Draft,
     GuestRequest,
     MoveCheck,
@@ -174,8 +173,6 @@ GUESTS_SAFEGUARDS: Final = RemoteCall("guests_safeguards", _NONE, TEXTS)
 """What the node lacks of libvirt's hook and the guests' udev rule. 0.9 does not have this call."""
 GUESTS_ARRIVAL_CHECK: Final = RemoteCall("guests_arrival_check", _WORD, FINDING)
 """Why the guests of the failover with this key could not migrate to the node."""
-GUESTS_OUTLOOK: Final = RemoteCall("guests_outlook", _WORD, record(ArrivalOutlook))
-"""What the node lacks for the guests of the failover with this key, as they run now."""
 GUESTS_DEPARTURE: Final = RemoteCall("guests_departure", _as_json(MoveCheck), record(MoveOutlook))
 """What keeps running guests from leaving the node in a live migration."""
 GUESTS_ARRIVAL: Final = RemoteCall("guests_arrival", _as_json(MoveCheck), record(MoveOutlook))

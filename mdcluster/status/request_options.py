@@ -1,5 +1,6 @@
 """A control request written as the options of `mdcadm`, for the history and the log."""
 
+import shlex
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -20,6 +21,8 @@ _OPTION_BY_VERB: Final = {
     Verb.ADD: "add-spare",
     Verb.READD: "re-add",
     Verb.ERASE: "zero-superblock",
+    Verb.GUEST_STOP: "failover-stop",
+    Verb.GUEST_START: "failover-resume",
 }
 _OPTION_BY_FIELD: Final = {
     "raid_disks": "raid-devices",
@@ -48,7 +51,9 @@ def request_options(verb: Verb, args: ChangeArgs) -> str:
         value = getattr(args, field)
         if field in _UNLISTED_FIELDS or (field == "name" and isinstance(args, CreateArgs)):
             continue
-        if field == "speed_max_kib" or value != args._field_defaults.get(field):
+        if field in ("guest", "guests") and verb is not Verb.FAILOVER:
+            words += map(shlex.quote, [value] if field == "guest" else value or ())
+        elif field == "speed_max_kib" or value != args._field_defaults.get(field):
             words += (_failover_words if verb is Verb.FAILOVER else _field_words)(field, value)
     return " ".join(words)
 

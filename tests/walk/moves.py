@@ -13,6 +13,7 @@ from tests.cluster.support.images import SECTOR_BYTES
 from tests.walk.arrays import SIZES_BYTES
 
 EXCLUDED = {
+    **dict.fromkeys((Verb.GUEST_STOP, Verb.GUEST_START), "the pool walk has the guests for it"),
     Verb.FENCE_ACK: "a dead embedded node is fenced by its lock; confirming a live one is unsafe",
     Verb.FENCE_DRILL: "nothing here can fence a process that lives; the walk freezes nodes instead",
 }

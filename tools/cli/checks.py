@@ -158,10 +158,14 @@ def _check_misc(command: Command) -> None:
         _check_adoption(command, action)
     command.steps = tuple(
         Step(step.action, values.array_name(step.device), step.device)
-        if step.device and step.action in ARRAY_ACTIONS
+        if step.device and step.action in ARRAY_ACTIONS and not _names_guest(step)
         else step
         for step in command.steps
     )
+
+
+def _names_guest(step: Step) -> bool:
+    return step.action in failover.GUEST_ACTIONS and bool(failover.qualified_guest(step.device))
 
 
 def _check_sync_options(command: Command, action: str) -> None:
@@ -221,6 +225,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         *((name, ("sync-budget",)) for name in ("total-speed", "max-syncs", "same-disk")),
         *((name, ("failover",)) for name in failover.SETTING_OPTIONS),
         ("cold", ("failover-move", "drain")),
+        ("owner-only", ("failover-move",)),
         ("pull-cables", ("test-storage",)),
         ("listen", ("serve",)),
         ("tls-creds", ("serve",)),

@@ -1,11 +1,15 @@
-"""The command line of `--failover` and `--failover-move`. The daemon validates the values."""
+"""The command line of `--failover` and the commands that move, stop or start guests. The daemon
+validates the values."""
 
 import re
+from contextlib import suppress
 from typing import Final
 
 from mdcluster.tools.cli.command import Command
-from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.cli.values import UsageError, array_name
 
+GUEST_ACTIONS: Final = ("failover-stop", "failover-resume")
+"""The actions that take a guest in place of any of their arrays."""
 LIST_OPTIONS: Final = ("unit", "with-array", "address", "drop-mount", "guest")
 SEPARATOR: Final = "\0"
 """Joins the values of a repeated option, since no argument can contain it."""
@@ -16,14 +20,35 @@ SETTING_OPTIONS: Final = (
 
 
 def check(command: Command, action: str) -> None:
-    if action == "failover-move" and len(command.named_devices) != 2:
-        raise UsageError("give one array and one node: --failover-move ARRAY NODE")
+    if action == "failover-move":
+        _check_move(command)
     if action == "failover" and len(command.named_devices) != 1:
         raise UsageError("--failover takes one array; name further ones with --with-array")
     if action.startswith("failover-") and command.has("prefer"):
         raise UsageError("--prefer is only meaningful with --failover")
     if command.has("reboot") and command.has("no-reboot"):
         raise UsageError("--reboot and --no-reboot contradict each other: give one of them")
+
+
+def _check_move(command: Command) -> None:
+    if len(command.named_devices) < 2:
+        raise UsageError(
+            "give one array and one node: --failover-move ARRAY NODE, or name guests in place of "
+            "the array"
+        )
+    if command.has("owner-only") and command.has("cold"):
+        raise UsageError("--owner-only moves no guest: leave out --cold")
+
+
+def qualified_guest(word: str) -> tuple[str, str] | None:
+    """Split ARRAY/GUEST, or return None for any other word. No guest's name has a slash."""
+    with suppress(UsageError):
+        array_name(word)
+        return None
+    array, _, guest = word.rpartition("/")
+    with suppress(UsageError):
+        return (array_name(array), guest) if array and guest else None
+    return None
 
 
 def settings(command: Command) -> dict[str, object]:

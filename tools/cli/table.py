@@ -239,12 +239,16 @@ _FAILOVER_OPTIONS: Final = (
     _failover_setting("reboot",
         "with --failover: a host reboots itself if it is fenced or cannot stop the services"),
     _failover_setting("no-reboot", "undo --reboot"),
-    _own_action("failover-move", "move an array and its services to a node"),
+    _own_action("failover-move", "move guests, or an array and all its services, to a node"),
+    _failover_setting("owner-only",
+        "with --failover-move: let the node change LVM and install guests, and move no guest"),
     _failover_setting("cold",
         "with --failover-move or --drain: shut guests down instead of migrating them"),
     _own_action("failover-suspend", "leave the failover as it is, even if its services fail"),
-    _own_action("failover-resume", "resume a failover that is suspended, stopped or has given up"),
-    _own_action("failover-stop", "stop the services of a failover, and deactivate its arrays"),
+    _own_action("failover-resume",
+        "start a guest, or resume a failover that is suspended, stopped or has given up"),
+    _own_action("failover-stop",
+        "shut a guest down, or stop the services of a failover and deactivate its arrays"),
     _own_action("failover-remove", "stop the services and undo --failover; the data stays"),
     _own_on_node("drain", "move services off NODE, and keep them off", "NODE"),
     _own_on_node("undrain", "let services run on NODE again; none moves back by itself", "NODE"),
@@ -544,7 +548,7 @@ OPTIONS_BY_RELEASE: Final = (
     "pull-cables reboot test-storage undrain unit with-array",
     "retry-on-error short-timings what-if",
     "clear-failures cold drop-mount guest",
-    "accept-risk libvirt migrate-guest protected-cache volatile-cache",
+    "accept-risk libvirt migrate-guest owner-only protected-cache volatile-cache",
 )
 """The options added by each release. An ambiguous abbreviation selects the oldest option."""
 

@@ -231,21 +231,32 @@ VERB_HELP: Final = {
         "says what would stop or restart.",
         codes="1 also if the settings are stored but the services do not start, or if a change "
         "has failed and is undone."),
-    "failover-move": _change("--failover-move ARRAY NODE", "--failover-move data beta",
-        options="force cold", text="Guests migrate live. --force ends other processes that use its "
-        "mounts or arrays, and tries a node on which the services are not expected to start.",
-        codes="1 also if the services end up on another node."),
+    "failover-move": _change("--failover-move ARRAY NODE | --failover-move GUEST... NODE",
+        "--failover-move data beta", "--failover-move web db beta",
+        "--failover-move data beta --owner-only", options="force cold owner-only",
+        text="Guests migrate live, and one that cannot holds back no other. NODE becomes the home "
+        "of the guests that you name. If an array has a guest's name, write ARRAY/GUEST. --force "
+        "ends other processes that use the array or its mounts, and tries a node on which the "
+        "services are not expected to start.",
+        codes="1 also if a guest stays behind, or if the services end up on another node."),
     "failover-suspend": _change("--failover-suspend ARRAY...", "--failover-suspend data"),
-    "failover-resume": _change("--failover-resume ARRAY...", "--failover-resume data"),
-    "failover-stop": _change("--failover-stop ARRAY...", "--failover-stop data"),
+    "failover-resume": _change("--failover-resume ARRAY|GUEST...", "--failover-resume data",
+        "--failover-resume db", text="A guest starts on the node that has it."),
+    "failover-stop": _change("--failover-stop ARRAY|GUEST...", "--failover-stop data",
+        "--failover-stop db", options="force",
+        text="A guest stays off until you start it, also after a takeover. --force turns it off "
+        "at once. If an array has a guest's name, write ARRAY/GUEST.",
+        codes="1 also if a guest ignores the request to shut down."),
     "failover-remove": _change("--failover-remove ARRAY...", "--failover-remove data"),
     "drain": _change("--drain NODE", "--drain alpha", options="force cold",
         text="Run it before you stop or reboot a host, and --undrain afterwards. It moves only "
         "failovers, so unmount the other arrays yourself. Guests migrate live. --force also stops "
         "services that no other node is expected to start.",
         codes="1 if the drain is refused, which changes nothing, or if a failover must wait. In "
-        "that case NODE stays drained, and the services move as soon as they can."),
-    "undrain": _change("--undrain NODE", "--undrain alpha"),
+        "that case NODE stays drained, and the services move as soon as they can. Also 1 if a "
+        "guest cannot migrate; the others then have left."),
+    "undrain": _change("--undrain NODE", "--undrain alpha",
+        text="It prints the commands that bring the guests back."),
     "clear-failures": _change("--clear-failures NODE", "--clear-failures beta",
         text="The cluster remembers such a failure until the same step has succeeded on NODE, and "
         "--cluster lists it. Clear it if you have fixed the cause, but do not want to prove that "

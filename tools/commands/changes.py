@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 _VERBS_WITH_OWN_WARNING = (
     *(Verb.FAILOVER, Verb.FAILOVER_MOVE, Verb.FAILOVER_SUSPEND, Verb.FAILOVER_RESUME),
     *(Verb.FAILOVER_STOP, Verb.FAILOVER_REMOVE, Verb.DRAIN, Verb.UNDRAIN),
+    *(Verb.GUEST_STOP, Verb.GUEST_START),
 )
 
 
@@ -143,6 +144,8 @@ class ChangeRunner:
         self.output.error(error.refusal.text)
 
     def report_waiting(self, reply: Reply) -> None:
+        for warning in reply.data.get("warnings", ()) if isinstance(reply.data, dict) else ():
+            self.output.error(f"warning: {warning}")
         if reply.text and reply.text != self._last_wait_text:
             self._last_wait_text = reply.text
             self.output.info(waiting_text(reply.text))

@@ -57,7 +57,7 @@ def _refusal(status: ClusterStatus, guest: str, node: str) -> Refusal | None:
         return Refusal(Code.CONFLICT, f"{node} is this node", "run the command on the guest's host")
     for failover in status.failovers:
         if any(one.name == guest for one in failover.guests):
-            cure = Hint("run ", mdcadm("--failover-move", failover.name, node))
+            cure = Hint("run ", mdcadm("--failover-move", f"{failover.name}/{guest}", node))
             return Refusal(Code.CONFLICT, f"the failover of {failover.name} manages {guest}", cure)
     return None
 

@@ -88,11 +88,12 @@ complete -c mdcadm -l candidates -d 'with --failover - only these nodes, not all
 complete -c mdcadm -l with-array -d 'with --failover - an array that moves with it, as ARRAY or ARRAY -DIRECTORY; repeatable' -r
 complete -c mdcadm -l reboot -d 'with --failover - a host reboots itself if it is fenced or cannot stop the services'
 complete -c mdcadm -l no-reboot -d 'undo --reboot'
-complete -c mdcadm -l failover-move -d 'move an array and its services to a node'
+complete -c mdcadm -l failover-move -d 'move guests, or an array and all its services, to a node'
+complete -c mdcadm -l owner-only -d 'with --failover-move - let the node change LVM and install guests, and move no guest'
 complete -c mdcadm -l cold -d 'with --failover-move or --drain - shut guests down instead of migrating them'
 complete -c mdcadm -l failover-suspend -d 'leave the failover as it is, even if its services fail'
-complete -c mdcadm -l failover-resume -d 'resume a failover that is suspended, stopped or has given up'
-complete -c mdcadm -l failover-stop -d 'stop the services of a failover, and deactivate its arrays'
+complete -c mdcadm -l failover-resume -d 'start a guest, or resume a failover that is suspended, stopped or has given up'
+complete -c mdcadm -l failover-stop -d 'shut a guest down, or stop the services of a failover and deactivate its arrays'
 complete -c mdcadm -l failover-remove -d 'stop the services and undo --failover; the data stays'
 complete -c mdcadm -l drain -d 'move services off NODE, and keep them off' -r
 complete -c mdcadm -l undrain -d 'let services run on NODE again; none moves back by itself' -r

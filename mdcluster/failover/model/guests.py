@@ -35,13 +35,6 @@ class GuestRequest(NamedTuple):
     guest: str
 
 
-class ArrivalOutlook(NamedTuple):
-    """What a node expects if a failover's running guests migrate to it."""
-
-    obstacle: str | None = None
-    warnings: tuple[str, ...] = ()
-
-
 class MoveCheck(NamedTuple):
     """Asks whether some of a failover's guests could migrate from one node to another."""
 

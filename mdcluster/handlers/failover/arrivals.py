@@ -26,7 +26,6 @@ from mdcluster.failover.guests.domain import Domain, parse_domain
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.processes import find_qemu
 from mdcluster.failover.model.guests import (
-    ArrivalOutlook,
     GuestObstacle,
     GuestRequest,
     MoveCheck,
@@ -34,7 +33,7 @@ from mdcluster.failover.model.guests import (
 )
 from mdcluster.failover.model.records import Assignment, Mailbox, Spec
 from mdcluster.handlers.failover.guest_checks import Inspector
-from mdcluster.runtime.calls import GUESTS_ARRIVAL, GUESTS_OUTLOOK, GUESTS_RUNNING_XML
+from mdcluster.runtime.calls import GUESTS_ARRIVAL, GUESTS_RUNNING_XML
 from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.scheduling.tasks import start_job
 from mdcluster.scheduling.workers import Workers
@@ -66,7 +65,6 @@ class Arrivals:
         self._sendings: dict[str, _Sending] = {}  # by the failover's key
         calls.serve(GUESTS_RUNNING_XML, self._on_running_xml)
         calls.serve(GUESTS_ARRIVAL, self._on_arrival)
-        calls.serve(GUESTS_OUTLOOK, self._on_outlook)
 
     # --- on the source ---------------------------------------------------------------------------
 
@@ -99,15 +97,6 @@ class Arrivals:
         self._on_checked()
 
     # --- on the target ---------------------------------------------------------------------------
-
-    async def _on_outlook(self, caller: NodeId, key: str) -> ArrivalOutlook:
-        if not ((failover := self._failover(key)) and failover.ownership):
-            return ArrivalOutlook()
-        owner = self._node.env.name_of(failover.ownership.owner.node)
-        found = await self._on_arrival(
-            caller, MoveCheck.of(failover, owner, "", guest_names(failover))
-        )
-        return ArrivalOutlook(obstacles.as_text(found), found.warnings)
 
     async def _on_arrival(self, _: NodeId, check: MoveCheck) -> MoveOutlook:
         key, source = check.failover, self._node.stable_state.cluster.voter_named(check.source)

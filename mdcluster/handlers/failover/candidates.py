@@ -8,6 +8,7 @@ from typing import Final
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.failover import Bind, FailoverConfig, Services, Volume
 from mdcluster.core.model.ids import NodeId
+from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.model import layout
@@ -27,11 +28,11 @@ _CHECK_TIMEOUT_S: Final = 30.0
 
 async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:
     """Ask the candidates whether they could run `config`, and return each problem once, with the
-    names of the nodes that have it. The owner is asked only if its services would change."""
+    names of the nodes that have it. A holder is asked only if its services would change."""
     failover = failover_of(cluster, config.services.volumes[0].array)
     is_same = failover and failover.config.services == config.services
-    owners = (failover.ownership.owner.node,) if is_same and failover and failover.ownership else ()
-    voters = [voter for voter in candidates_of(cluster, config) if voter.node not in owners]
+    holders = places.holder_nodes(failover) if is_same and failover else ()
+    voters = [voter for voter in candidates_of(cluster, config) if voter.node not in holders]
     answers = await asyncio.gather(*(_ask(calls, voter, config.services) for voter in voters))
     return merged(voters, answers)
 

@@ -1,21 +1,19 @@
 """The result that each failover command waits for. This module does no I/O."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import override
 
-from mdcluster.control.failover import FailoverInfo, summary
+from mdcluster.control.failover import FailoverInfo, GuestInfo, summary
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cures import Hint
 from mdcluster.core.model.failover import FAILURES_MAX, Cause, Mode, Phase, Stage
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import RequestError
+from mdcluster.handlers.failover.errands import COLD_HINT, retry_hint, staying
 from mdcluster.requests.failover import MODE_BY_VERB
 from mdcluster.status.failover.guests import reunion
 from mdcluster.status.failover.reports import wait_of
-
-COLD_HINT: Final = (
-    "fix that and repeat the command, or add --cold to shut the guests down and start them there"
-)
 
 
 def _keeps_failing(info: FailoverInfo) -> bool:
@@ -52,14 +50,14 @@ class Goal:
         if self.verb is Verb.FAILOVER and was_down:
             return True
         if self.verb is Verb.DRAIN and info.mode in (Mode.STOPPED, Mode.REMOVED):
-            return not info.owner
+            return self.node not in info.holders
         if info.mode != MODE_BY_VERB.get(self.verb, Mode.AUTOMATIC):
             raise self.error(Code.FAILED, info, ())
         if _keeps_failing(info) and info.cause != Cause.DRAINED and not info.owner:
             raise self.error(Code.FAILED, info, ())
         if info.mode == Mode.AUTOMATIC:
             return self._runs_as_asked(info)
-        return info.mode == Mode.SUSPENDED or not info.owner
+        return info.mode == Mode.SUSPENDED or not info.holders
 
     def _runs_as_asked(self, info: FailoverInfo) -> bool:
         if info.state != Stage.RUNNING or info.target:
@@ -92,7 +90,7 @@ class Goal:
                 why = info.problem if info.problem and not info.has_fault else why
                 cause, hint = f"{info.name} stays on {info.owner}: {why}", "see mdcadm --doctor"
             raise RequestError(Refusal(Code.FAILED, cause, hint))
-        return not info.candidates or info.owner in info.candidates
+        return not info.candidates or {*info.holders} <= {*info.candidates}
 
     def error(self, code: Code, info: FailoverInfo, drained: tuple[str, ...]) -> RequestError:
         done = (
@@ -105,3 +103,63 @@ class Goal:
         reason = wait.reason if wait else f"{subject} is {summary(info)}"
         hint = Hint("this ends when ", wait.ends) if wait else "see mdcadm --why"
         return RequestError(Refusal(code, f"{done}, but {reason}", hint))
+
+
+@dataclass(frozen=True, slots=True)
+class GuestsGoal(Goal):
+    """The goal of a move or a drain, for a failover whose guests move one by one."""
+
+    guests: tuple[str, ...] | None  # None means all guests
+    needs_role: bool  # The node is to become the owner.
+    is_cold: bool
+    reasons: Mapping[str, str]  # why the check expects a guest to stay, by its name
+
+    def concerned(self, info: FailoverInfo) -> list[GuestInfo]:
+        return [one for one in info.guests if self.guests is None or one.name in self.guests]
+
+    @override
+    def _runs_as_asked(self, info: FailoverInfo) -> bool:
+        guests = self.concerned(info)
+        if self.verb is Verb.DRAIN:  # The writer keeps trying, so only a time limit ends the wait.
+            return self.node not in info.holders and not any(map(_is_on_its_way, guests))
+        if any(one.target or one.is_leaving or _is_on_its_way(one) for one in guests):
+            return False
+        if self.needs_role and (info.target or info.next_owner or info.state != Stage.RUNNING):
+            return False
+        if causes := self._failures(info):
+            hint = retry_hint(is_cold=self.is_cold or not self._left_behind(info))
+            raise RequestError(Refusal(Code.FAILED, "; ".join(causes), hint))
+        # After a move of everything, the former holders are free for whatever the caller does next.
+        return self.guests is not None or {*info.holders} <= {self.node, *(x.node for x in guests)}
+
+    def may_be_stuck(self, info: FailoverInfo) -> bool:
+        """Return whether a problem of the failover can be what keeps it from this goal."""
+        is_homeless = any(not one.node for one in self.concerned(info))
+        return self.verb is Verb.DRAIN or self.needs_role or is_homeless or info.has_fault
+
+    def _left_behind(self, info: FailoverInfo) -> list[str]:
+        is_drain = self.verb is Verb.DRAIN
+        return [
+            x.name for x in self.concerned(info) if x.node and (x.node == self.node) == is_drain
+        ]
+
+    def _failures(self, info: FailoverInfo) -> list[str]:
+        why = info.failed_move or "a fault or another command has ended the move"
+        if names := self._left_behind(info):
+            return [*staying(info, {name: self.reasons.get(name, why) for name in names})]
+        if self.needs_role and info.owner != self.node:
+            return [f"{info.owner} stays the owner of {info.name}: {why}"]
+        return []
+
+    @override
+    def error(self, code: Code, info: FailoverInfo, drained: tuple[str, ...]) -> RequestError:
+        is_stuck = self.verb is Verb.DRAIN and info.mode == Mode.AUTOMATIC and not info.migration
+        names = self._left_behind(info) if is_stuck else []
+        if not names or not (info.failed_move or all(name in self.reasons for name in names)):
+            return Goal.error(self, code, info, drained)
+        cause = f"{self.node} is marked as drained, but {'; '.join(self._failures(info))}"
+        return RequestError(Refusal(Code.FAILED, cause, retry_hint(is_cold=self.is_cold)))
+
+
+def _is_on_its_way(guest: GuestInfo) -> bool:
+    return guest.is_moving or not guest.node or guest.state == Stage.STARTING

@@ -14,6 +14,7 @@ from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.failover.model.guests import Draft
 from mdcluster.handlers.failover.candidates import candidates_of, merged
+from mdcluster.handlers.failover.stacks import host_of
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.runtime.calls import GUESTS_PREPARE, GUESTS_SAFEGUARDS
 from mdcluster.status.views import node_names
@@ -84,8 +85,5 @@ async def _require_safeguards(node: NodeAccess, voters: list[Voter]) -> None:
 
 
 def _source(node: NodeAccess, view: NodeView, config: FailoverConfig) -> NodeId:
-    """Return the first node on which one of the arrays of `config` is active, or else the local
-    node. An array that runs only for a sync does not count."""
-    states = (node.array(volume.array) for volume in config.services.volumes)
-    active = (one.node for state in states if not state.sync_only for one in state.running)
-    return next(active, view.me.node)
+    states = [node.array(volume.array) for volume in config.services.volumes]
+    return host_of(view.cluster, states) or view.me.node

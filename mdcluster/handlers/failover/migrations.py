@@ -1,67 +1,228 @@
-"""The check that a failover's guests can migrate live, before a command moves them."""
+"""The check of which guests could move, before a command moves them.
+
+A silent node is no obstacle, since a move that fails stops nothing.
+"""
 
 import asyncio
 import logging
-from typing import Final
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
 from mdcluster.core.model.cluster import ClusterState, Voter
-from mdcluster.core.model.failover import Failover, Mode, Stage
+from mdcluster.core.model.failover import Failover, Mode
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.rules.failover.guests import has_guests
+from mdcluster.core.model.places import GuestPlace
+from mdcluster.core.rules.failover import places, room
+from mdcluster.core.rules.failover.guests import guest_names, guest_notes, has_guests
 from mdcluster.core.rules.failover.lifecycle import is_candidate
-from mdcluster.core.rules.failover.places import obstacle
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.model.guests import ArrivalOutlook
+from mdcluster.failover.model.guests import MoveCheck, MoveOutlook
 from mdcluster.failover.model.questions import Move
-from mdcluster.runtime.calls import FAILOVER_MIGRATION_CHECK, GUESTS_ARRIVAL_CHECK, GUESTS_OUTLOOK
+from mdcluster.runtime.calls import (
+    FAILOVER_MIGRATION_CHECK,
+    GUESTS_ARRIVAL,
+    GUESTS_ARRIVAL_CHECK,
+    GUESTS_DEPARTURE,
+    GUESTS_MEMORY,
+)
 from mdcluster.runtime.remote import RemoteCall, RemoteCalls
 
 log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 60.0
+_MEMORY_TIMEOUT_S: Final = 5.0
 
 
-def _has_live_guests(failover: Failover) -> bool:
-    """Return whether a move of the failover would begin a live migration."""
-    is_live = failover.ownership and failover.ownership.stage in (Stage.STARTING, Stage.RUNNING)
+class Errand(NamedTuple):
+    """What a command asks of one failover."""
+
+    guests: tuple[str, ...]  # those that are to leave their hosts
+    target: str  # '' means any other candidate
+    is_cold: bool
+    moves_role: bool
+
+
+@dataclass
+class Prospect:
+    """The expected result of an `Errand`."""
+
+    obstacle: str | None = None  # why guests that can only move together cannot move
+    stays: dict[str, str] = field(default_factory=dict)  # the reason for each guest, by its name
+    destinations: dict[str, str] = field(default_factory=dict)  # of the other guests
+    anchors: dict[str, str] = field(default_factory=dict)  # why each keeps the owner's role
+    warnings: list[str] = field(default_factory=list)
+
+
+def runs_guests_now(failover: Failover) -> bool:
+    is_live = failover.ownership and places.is_live(failover.ownership)
     return bool(is_live and has_guests(failover) and failover.mode is Mode.AUTOMATIC)
 
 
-async def outlook(
-    calls: RemoteCalls, cluster: ClusterState, failover: Failover, target: str
-) -> ArrivalOutlook:
-    """Return why the guests could not migrate to `target`, or else the warnings about that. With an
-    empty `target`, there is an obstacle only if they could migrate to none of the candidates.
+def running_guests(failover: Failover) -> set[str]:
+    notes = guest_notes(failover)
+    return {x for x in places.places_by_name(failover) if x not in notes or notes[x].is_live}
 
-    A silent node is no obstacle, since a migration that fails stops nothing.
-    """
-    if failover.migration or not (failover.ownership and _has_live_guests(failover)):
-        return ArrivalOutlook()
-    if why := obstacle(failover.config.services):
-        return ArrivalOutlook(why)
-    owner = failover.ownership.owner.node
 
-    async def ask[A, R](node: NodeId | None, call: RemoteCall[A, R], argument: A) -> R | None:
+class MoveChecker:
+    """Checks one command. The guests of all its failovers compete for the targets' memory."""
+
+    def __init__(
+        self, calls: RemoteCalls, cluster: ClusterState, connected: Collection[NodeId]
+    ) -> None:
+        self._calls, self._cluster, self._connected = calls, cluster, connected
+        self._free_mib: dict[str, int] | None = None
+
+    async def check(self, failover: Failover, errand: Errand) -> Prospect:
+        if not runs_guests_now(failover):
+            return Prospect()
+        if places.can_spread(failover):
+            return await self._of_each(failover, errand)
+        if errand.is_cold or failover.migration:
+            return Prospect()
+        if why := places.obstacle(failover.config.services):
+            return Prospect(why)
+        return await self._of_all(failover, errand)
+
+    def _targets(self, failover: Failover, errand: Errand, source: NodeId | None) -> list[Voter]:
+        return [
+            one
+            for one in self._cluster.voters
+            if one.node != source and one.node in self._connected
+            if errand.target in ("", one.name) and is_candidate(self._cluster, failover, one.name)
+        ]
+
+    def _name_of(self, node: NodeId | None) -> str:
+        voter = self._cluster.voter(node) if node else None
+        return voter.name if voter else ""
+
+    async def _ask[A, R](
+        self, node: NodeId | None, call: RemoteCall[A, R], argument: A, limit_s: float = _TIMEOUT_S
+    ) -> R | None:
+        if node is None or node not in self._connected:
+            return None
         try:
-            return await calls.call(node, call, argument, _TIMEOUT_S) if node else None
+            return await self._calls.call(node, call, argument, limit_s)
         except MdclusterError as error:
-            log.warning("cannot check a migration: %s", error)
+            log.warning("cannot check a move: %s", error)
             return None
 
-    async def of_peer(peer: Voter) -> ArrivalOutlook:
-        sending, room, arrival = await asyncio.gather(
-            ask(owner, FAILOVER_MIGRATION_CHECK, Move(failover.key, peer.name)),
-            ask(peer.node, GUESTS_ARRIVAL_CHECK, failover.key),
-            ask(peer.node, GUESTS_OUTLOOK, failover.key),
-        )
-        arrival = arrival or ArrivalOutlook()
-        receiving = room or arrival.obstacle
-        return arrival._replace(obstacle=sending or (receiving and f"on {peer.name}, {receiving}"))
+    # --- guests that move one by one -------------------------------------------------------------
 
-    peers = [x for x in cluster.voters if x.node != owner and target in ("", x.name)]
-    found = await asyncio.gather(
-        *(of_peer(x) for x in peers if is_candidate(cluster, failover, x.name))
-    )
-    if passed := [one for one in found if not one.obstacle]:
-        return max(passed, key=lambda one: len(one.warnings))  # A silent node has none.
-    return ArrivalOutlook("; ".join({x.obstacle: None for x in found if x.obstacle}) or None)
+    async def _of_each(self, failover: Failover, errand: Errand) -> Prospect:
+        named, owner = places.places_by_name(failover), places.owner_node(failover)
+        running, prospect = running_guests(failover), Prospect()
+        bound = [x for x, one in named.items() if one.is_anchored and one.node is None]
+        if errand.moves_role or {*bound} & {*errand.guests}:
+            prospect.anchors = {
+                x: f"{x} can run only on the owner, as it has a snapshot, a thin volume or the like"
+                for x in bound
+                if x in running and not (errand.is_cold and x in errand.guests)
+            }
+        for source in places.holder_nodes(failover):
+            leaving = {
+                x: named[x] for x in places.guests_on(failover, source) if x in errand.guests
+            }
+            held = _held_by_anchors(prospect.anchors, [x for x in bound if x in leaving])
+            await self._of_source(failover, errand, source, leaving, held, prospect)
+        if not (errand.moves_role or prospect.anchors) and {*bound} & {*prospect.destinations}:
+            others = "".join(f", and so does {x}" for x in bound if x not in errand.guests)
+            move = f"the owner's role moves from {self._name_of(owner)} to {errand.target} too"
+            prospect.warnings.append(move + others)
+        return prospect
+
+    async def _of_source(
+        self,
+        failover: Failover,
+        errand: Errand,
+        source: NodeId,
+        leaving: Mapping[str, GuestPlace],
+        held: Mapping[str, str],
+        prospect: Prospect,
+    ) -> None:
+        """Offer the guests to one target after another, so that each counts against only one."""
+        if not leaving:
+            return
+        free, needs, running = (
+            await self._free(),
+            room.needs_mib(failover),
+            running_guests(failover),
+        )
+        reasons = {name: list[str]() for name in leaving}
+        for target in sorted(self._targets(failover, errand, source), key=lambda x: -free[x.name]):
+            live = [name for name in reasons if name in running and not errand.is_cold]
+            found = await self._obstacles(failover, source, target, live, prospect)
+            for name in [*reasons]:
+                need_mib, free_mib = needs[leaving[name].uuid], max(free[target.name], 0)
+                if why := found.get(name) or held.get(name):
+                    reasons[name].append(why)
+                elif need_mib > free_mib:
+                    lack = f"{name} needs {need_mib} MiB of memory, but {free_mib} MiB are left"
+                    reasons[name].append(f"on {target.name}, {lack}")
+                else:
+                    free[target.name] -= need_mib
+                    prospect.destinations[name] = target.name
+                    del reasons[name]
+        prospect.stays |= {x: "; ".join(dict.fromkeys(why)) for x, why in reasons.items() if why}
+
+    async def _obstacles(
+        self,
+        failover: Failover,
+        source: NodeId,
+        target: Voter,
+        guests: Collection[str],
+        prospect: Prospect,
+    ) -> dict[str, str]:
+        """Return why each of these guests could not migrate live, by its name."""
+        found = dict[str, str]()
+        sides = (source, GUESTS_DEPARTURE, ""), (target.node, GUESTS_ARRIVAL, f"on {target.name}, ")
+        for node, call, where in sides:
+            # A guest that cannot leave must not use up the target's memory.
+            if not (asked := [name for name in guests if name not in found]):
+                break
+            check = MoveCheck.of(failover, self._name_of(source), target.name, asked)
+            outlook = await self._ask(node, call, check) or MoveOutlook()
+            prospect.warnings += outlook.warnings
+            for name in asked:
+                own = "; ".join(one.text for one in outlook.guests if one.guest == name)
+                if why := outlook.obstacle or own:
+                    found[name] = where + why
+        return found
+
+    async def _free(self) -> dict[str, int]:
+        if self._free_mib is None:
+            voters = self._cluster.voters
+            totals = await asyncio.gather(
+                *(self._ask(x.node, GUESTS_MEMORY, None, _MEMORY_TIMEOUT_S) for x in voters)
+            )
+            memory_mib = {x.name: mib or 0 for x, mib in zip(voters, totals, strict=True)}
+            self._free_mib = room.free_mib(self._cluster.failovers, memory_mib, self._name_of)
+        return self._free_mib
+
+    # --- guests without places, which migrate together -------------------------------------------
+
+    async def _of_all(self, failover: Failover, errand: Errand) -> Prospect:
+        owner = places.owner_node(failover)
+
+        async def of_target(target: Voter) -> Prospect:
+            check = MoveCheck.of(failover, self._name_of(owner), target.name, guest_names(failover))
+            sending, lack, arrival = await asyncio.gather(
+                self._ask(owner, FAILOVER_MIGRATION_CHECK, Move(failover.key, target.name)),
+                self._ask(target.node, GUESTS_ARRIVAL_CHECK, failover.key),
+                self._ask(target.node, GUESTS_ARRIVAL, check),
+            )
+            arrival = arrival or MoveOutlook()
+            receiving = lack or arrival.obstacle or "; ".join(x.text for x in arrival.guests)
+            why = sending or (f"on {target.name}, {receiving}" if receiving else None)
+            return Prospect(why, warnings=[*arrival.warnings])
+
+        found = await asyncio.gather(*map(of_target, self._targets(failover, errand, owner)))
+        if passed := [one for one in found if not one.obstacle]:
+            return max(passed, key=lambda one: len(one.warnings))  # A silent node has none.
+        return Prospect("; ".join({x.obstacle: None for x in found if x.obstacle}) or None)
+
+
+def _held_by_anchors(anchors: Mapping[str, str], bound: Collection[str]) -> dict[str, str]:
+    """Return why each of the anchored guests `bound` stays. They can move only together."""
+    together = f"can move only together with {', '.join(anchors)}"
+    return {x: anchors.get(x) or f"{x} {together}" for x in bound if anchors}

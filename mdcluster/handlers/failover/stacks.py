@@ -7,7 +7,11 @@ from enum import StrEnum
 from typing import Final
 
 from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import Services
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.rules.failover import places
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.rules.geometry import mirror_sets
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.model.stacks import MOUNT_FIRST, StorageStack
@@ -32,22 +36,29 @@ class ArrayContent(StrEnum):
     PARTITIONS = "partitions"
 
 
+def host_of(cluster: ClusterState, states: Sequence[ArrayState]) -> NodeId | None:
+    """Return a node on which one of the arrays is active, other than for a sync. Of a failover's
+    holders, only the owner has all of its volumes, and takes new guests."""
+    active = [one.node for state in states if not state.sync_only for one in state.running]
+    failovers = filter(None, (failover_of(cluster, state.uuid) for state in states))
+    owners = [node for node in map(places.owner_node, failovers) if node in active]
+    return next(iter(owners or active), None)
+
+
 async def find(node: NodeAccess, states: Sequence[ArrayState]) -> StorageStack:
-    """Return the LVM and LUKS layers and the mounts on the arrays, as reported by the first node
-    that has one of them active. An array that runs only for a sync does not count as active.
+    """Return the LVM and LUKS layers and the mounts on the arrays, as `host_of` reports them.
 
     The result is empty if there is no such node. If the node does not answer, the result has only
     the error, as a problem.
     """
-    owners = [one.node for state in states if not state.sync_only for one in state.running]
-    if not owners:
+    if (host := host_of(node.view_without_waits().cluster, states)) is None:
         return StorageStack()
     arrays, calls = [state.name for state in states], node.runtime.remote_calls
     try:
-        found = await calls.call(owners[0], FAILOVER_STACK, arrays, _TIMEOUT_S)
+        found = await calls.call(host, FAILOVER_STACK, arrays, _TIMEOUT_S)
     except MdclusterError as error:
         found = StorageStack(problems=(str(error),))
-    name = node_names(node.view_without_waits()).get(owners[0], owners[0])
+    name = node_names(node.view_without_waits()).get(host, host)
     problems, inactive, notes = (
         tuple(f"{name}: {text}" for text in texts)
         for texts in (found.problems, found.inactive, found.notes)

@@ -3,7 +3,9 @@
 import logging
 from typing import Final
 
-from mdcluster.core.model.failover import Failover, Mode, Stage
+from mdcluster.core.model.failover import Failover, Mode
+from mdcluster.core.model.ids import NodeId
+from mdcluster.core.rules.failover import places
 from mdcluster.errors import MdclusterError
 from mdcluster.runtime.calls import FAILOVER_USERS
 from mdcluster.runtime.remote import RemoteCalls
@@ -11,19 +13,18 @@ from mdcluster.runtime.remote import RemoteCalls
 log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 12.0
-_LIVE_STAGES: Final = (Stage.STARTING, Stage.RUNNING)
 
 
-async def other_users(calls: RemoteCalls, failover: Failover) -> list[str]:
-    """Ask the owner which programs, mounts and loop devices use the arrays besides the services.
+async def other_users(calls: RemoteCalls, failover: Failover, node: NodeId) -> list[str]:
+    """Ask a holder which programs, mounts and loop devices use the arrays besides the services.
 
-    An owner that is silent gives an empty list, so the move goes ahead.
+    A holder that is silent gives an empty list, so the move goes ahead.
     """
-    ownership = failover.ownership
-    if not ownership or ownership.stage not in _LIVE_STAGES or failover.mode is not Mode.AUTOMATIC:
+    ownership = places.as_seen_by(failover, node).ownership
+    if not (ownership and places.is_live(ownership)) or failover.mode is not Mode.AUTOMATIC:
         return []
     try:
-        return await calls.call(ownership.owner.node, FAILOVER_USERS, failover.key, _TIMEOUT_S)
+        return await calls.call(node, FAILOVER_USERS, failover.key, _TIMEOUT_S)
     except MdclusterError as error:
-        log.warning("cannot ask the owner of a failover for its other users: %s", error)
+        log.warning("cannot ask a holder of a failover for its other users: %s", error)
         return []

@@ -319,12 +319,10 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "handlers/failover/arrivals:_warnings": Harmless("Clients must connect to the guest again."),
     "handlers/failover/candidates:warnings": Harmless(
         "A start on that host fails, and the failover moves on."),
-    "handlers/failover/commands:FailoverCommands._check_migrations": Relayed(
-        "It passes on the target's warnings."),
     "handlers/failover/commands:FailoverCommands.answer": Relayed(
         "It passes on the checks' warnings, and the users that a forced move ends.", count=3),
     "handlers/failover/commands:FailoverCommands.plan": Relayed(
-        "A dry run shows the checks' warnings.", count=3),
+        "A dry run shows the checks' warnings.", count=4),
     "handlers/failover/configuring:Configurator.check": (
         Relayed("It passes on the warnings about mount points, layers and programs.", count=3),
         Harmless(
@@ -345,8 +343,14 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
         "--accept-risk"),
     "handlers/failover/link:AgentLink.publish": Harmless(
         "Nothing starts or moves until the agent has its instructions."),
-    "handlers/failover/migrations:outlook": Harmless(
+    "handlers/failover/guest_power:GuestPower.plan": Requested(
+        "--failover-stop with --force cuts the power of the guest that it names.",
+        "unit/handlers/test_guest_commands.py::"
+        "test_a_guest_that_ignores_its_button_is_turned_off_only_by_force"),
+    "handlers/failover/migrations:MoveChecker._ask": Harmless(
         "A migration that then fails leaves one running copy."),
+    "handlers/failover/migrations:MoveChecker._of_all": Relayed(
+        "It passes on the target's warnings."),
     "handlers/failover/queries:HostQueries._nfs_warnings": Relayed("It passes on `lock_warnings`."),
     "handlers/failover/queries:HostQueries.advice": Relayed(
         "It repeats the warnings of --failover.", count=3),
@@ -540,15 +544,14 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "tools/commands/doctor:_new_risk_advice": Harmless(
         "The forecast says which loss would stop an array."),
     "tools/commands/doctor:_unexamined_node_findings": Harmless("Only the report is incomplete."),
+    "tools/commands/changes:ChangeRunner.report_waiting": Harmless(
+        "A guest that cannot move keeps running, and the command then fails."),
     "tools/commands/failover:_report": Relayed("It names the guests that do not execute."),
+    "tools/commands/failover:_report_guests": Relayed("It names the guests that do not execute."),
+    "tools/commands/failover:_warn": Relayed("It prints the reply's warnings."),
     "tools/commands/failover:_warn_about_fencing": Relayed(
         "It repeats the doctor's findings about fencing.", count=2),
-    "tools/commands/failover:configure": (
-        Harmless("--prefer only orders the candidates."),
-        Relayed("It prints the reply's warnings."),
-    ),
-    "tools/commands/failover:control": Relayed("It prints the reply's warnings."),
-    "tools/commands/failover:move": Relayed("It prints the reply's warnings."),
+    "tools/commands/failover:configure": Harmless("--prefer only orders the candidates."),
     "tools/ocf:ResourceAgent.monitor": Relayed("It prints the array's health."),
     "tools/render/cluster:cluster_text": Relayed("It prints the status's warnings."),
     "tools/render/dry_run:summary": Relayed("It prints a dry run's warnings."),

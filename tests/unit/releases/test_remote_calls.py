@@ -18,7 +18,6 @@ from mdcluster.core.model.failover import Layer, LayerKind, Services, Unfitness,
 from mdcluster.core.rules.forecast.facts import NodeFacts
 from mdcluster.failover.model import questions, records
 from mdcluster.failover.model.guests import (
-    ArrivalOutlook,
     Draft,
     GuestRequest,
     MoveCheck,
@@ -140,7 +139,6 @@ NEW_EXCHANGES = [
         "[]",
     ),
     (calls.GUEST_AREA_CHANGES, ChangesPart("t", 0), '{"token": "t", "offset_bytes": 0}', "", '""'),
-    (calls.GUESTS_OUTLOOK, "r", "r", ArrivalOutlook(), '{"obstacle": null, "warnings": []}'),
     (calls.GUESTS_DEPARTURE, CHECK, CHECK_TEXT, MoveOutlook(), OUTLOOK_TEXT),
     (calls.GUESTS_ARRIVAL, CHECK, CHECK_TEXT, MoveOutlook(), OUTLOOK_TEXT),
     (calls.GUESTS_MEMORY, None, "", 64, "64"),

@@ -1,5 +1,6 @@
 """Manual pages and shell completions: the committed files are up to date, and they work."""
 
+import json
 import os
 import re
 import shlex
@@ -143,14 +144,14 @@ COMP_WORDS=({shlex.join(words)}); COMP_CWORD={len(words) - 1}
 _mdcadm; printf '%s\\n' "${{COMPREPLY[@]}}"
 """
     done = subprocess.run(
-        ["bash", "--norc", "-c", script],
+        ["env", "LC_ALL=C.UTF-8", "bash", "--norc", "-c", script],
         capture_output=True,
         text=True,
         timeout=LIMIT_S,
         check=True,
     )
     assert done.stderr == ""
-    return done.stdout.split()
+    return done.stdout.strip().splitlines()
 
 
 def test_bash_completes_options_and_their_values() -> None:
@@ -169,6 +170,16 @@ def test_bash_completes_arrays_and_devices_side_by_side(tmp_path: Path) -> None:
     assert complete("mdcadm --detail /dev/md/o", arrays) == ["/dev/md/on", "/dev/md/off"]
     assert complete(f"mdcadm x --fail {tmp_path}/d", arrays) == [f"{tmp_path}/disk"]
     assert "check" not in complete("mdcadm --assemble x --auto ", arrays)
+
+
+def test_bash_completes_guests_whatever_their_names() -> None:
+    names = 'büro "$(old)" \\', "bare"
+    failover = {"layers": [{"name": "below", "kind": "lvm"}]}
+    failover["guests"] = [{"name": name, "state": "off"} for name in names]
+    status = {"nodes": [{"name": "beta", "uuid": ""}], "failovers": [failover]}
+    answer = f'[ "$1" = --cluster ] && printf %s {shlex.quote(json.dumps(status, indent=2))}'
+    assert complete("mdcadm --failover-stop b", answer) == [*names]
+    assert complete("mdcadm --failover-move bare be", answer) == ["beta"]
 
 
 def test_other_shells_have_every_option_that_bash_has() -> None:

@@ -143,6 +143,7 @@ POSTCONDITIONS = {
     Verb.SYNC_BUDGET: _has_budget,
 }
 UNCHECKED = {
+    **dict.fromkeys((Verb.GUEST_STOP, Verb.GUEST_START), "the pool walk sends it, and checks it"),
     **dict.fromkeys(failover.VERBS, "`failover.py` sends it, and checks the services itself"),
     Verb.ACTION: "a check of so small an array may be over before anyone looks",
     Verb.TRANSFER: "the cluster may move the role again at once",

@@ -25,6 +25,7 @@ class Event(NamedTuple):
 
 EVENTS = {}
 WITHOUT_EVENT = {
+    **dict.fromkeys((Verb.GUEST_STOP, Verb.GUEST_START), "it changes a guest, and no array"),
     **dict.fromkeys(
         (Verb.ADMIT, Verb.CONTINUE_WITHOUT, Verb.FENCE_ACK, Verb.FENCE_DRILL),
         "it changes the cluster's nodes, which an array sees as a crash or a new writer",
