@@ -6,11 +6,14 @@ from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import (
     AdvanceFailover,
     ClearFailures,
+    Evacuate,
     MoveFailover,
+    MoveGuests,
     SetDrained,
     SetFailover,
     SetFailoverMode,
 )
+from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.guests import failed_guests, guest_notes
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.writer.reservations import standby_members, users_of
@@ -23,6 +26,17 @@ POLL_MS = 50
 def _guest_text(note):
     crashes = f" after crash {note.crashes}" if note.crashes else ""
     return f"{note.name} {note.substate or note.state}{crashes}"
+
+
+def _place_text(group, name, place):
+    remarks = (
+        place.is_anchored and "anchored",
+        place.is_moving and "moving",
+        place.home and f"home {place.home}",
+        place.target and f"target {place.target}",
+    )
+    where = "stranded" if place.is_stranded else f"on {places.node_of(group, place)}"
+    return f"{name} {where}" + "".join(f" ({x})" for x in remarks if x)
 
 
 class FailoverCommands:
@@ -51,7 +65,8 @@ class FailoverCommands:
                 told[host] = host.starts, host.agent.observed
                 host.event(host.agent.observed)
         served = [x for h in self.hosts.values() for x in h.agent.started if h.agent.has_lease]
-        if any(served.count(x) > 1 and not self._group(x).migration for x in served):
+        shared = (self._group(x) for x in served if served.count(x) > 1)
+        if not all(group.migration or group.holdings for group in shared):
             raise ScenarioError("two hosts serve one group")
 
     def do_services(self, name, how):
@@ -69,6 +84,26 @@ class FailoverCommands:
     def do_install(self, name, array, guest):
         """`install b r0 web`: the user adds a guest to the group's pool on that host."""
         self._host(name).agent.install(array, guest)
+
+    def do_rename_guest(self, name, array, guest, new_name):
+        """`rename-guest b r0 web www`: only the core sees the new name. Commands keep the first."""
+        self._host(name).agent.rename(array, guest, new_name)
+
+    def do_memory(self, *words):
+        """`memory a=8 web=2` gives hosts and guests their memory, in GiB."""
+        for name, size in (word.split("=") for word in words):
+            if name in self.hosts:
+                self.hosts[name].agent.guests.memory_mib = 1024 * int(size)
+            else:
+                self.world.guest_storage.memory_mib[name] = 1024 * int(size)
+
+    def do_anchored(self, *guests):
+        """`anchored db`: from now on, exactly these guests have a snapshot."""
+        self.world.guest_storage.anchored = {*guests}
+
+    def do_open_volume(self, name, word):
+        """`open-volume b on`: a volume of no guest is open on that host."""
+        self._host(name).agent.guests.has_open_volume = word == "on"
 
     def do_undefine(self, name, array, guest):
         self._host(name).agent.undefine(array, guest)
@@ -99,10 +134,10 @@ class FailoverCommands:
         """`guests r0` prints the guests on each host that serves the group."""
         for name, host in self.hosts.items():
             if (agent := host.agent).serves(array):
-                names = agent.services[array].guests
-                states = [f"{one.name} {one.state}" for one in agent.guests.statuses(names)]
-                states += [f"{x} paused" for x in names if x in agent.guests.arrivals]
-                source = agent.definitions[array] or "the array"
+                pool = agent.guests.pools[array]
+                states = [f"{one.name} {one.state}" for one in agent.guests.statuses(array)]
+                states += [f"{x} paused" for x in pool.names if x in agent.guests.arrivals]
+                source = "the array" if pool.is_in_area else agent.definitions[array]
                 self._print(f"{name}: {', '.join(states) or 'no guest'}; from {source}")
 
     def do_no_carrier(self, array, *names):
@@ -131,6 +166,8 @@ class FailoverCommands:
                 group.failed_move and f"went back: {group.failed_move}",
                 group.former_services and "changing",
                 (migration := group.migration) and f"{migration.phase} with {migration.peer.node}",
+                (move := group.move) and f"{move.phase} from {move.source} to {move.target}",
+                *(f"{x.ownership.stage} on {x.ownership.owner.node}" for x in group.holdings),
                 group.failed_change and f"undone: {group.failed_change}",
                 ", ".join(map(_guest_text, guest_notes(group).values())),
                 group.definitions and f"definitions {group.definitions}",
@@ -138,6 +175,12 @@ class FailoverCommands:
                 group.pool is not None and f"pool {','.join(group.pool) or 'empty'}",
             )
             self._print(f"{group.key}: {'; '.join(filter(None, facts))}")
+
+    def do_places(self, array):
+        """`places r0` prints the recorded place of each guest, and its home."""
+        group = self._group(array)
+        texts = (_place_text(group, *one) for one in places.places_by_name(group).items())
+        self._print(f"{array}: {', '.join(texts)}")
 
     def do_remembered(self):
         """`remembered` prints the failed starts and fences in the cluster entry."""
@@ -180,9 +223,14 @@ class FailoverCommands:
         return failover_of(self.world.newest("cluster").state, array)
 
     def is_phase(self, array, phase):
-        """`phase r0 split`, or `phase r0 none` if there is no migration."""
-        migration = self._group(array).migration
-        return phase == (migration.phase if migration else "none")
+        """`phase r0 split`, or `phase r0 none` if there is no migration or move."""
+        move = self._group(array).migration or self._group(array).move
+        return phase == (move.phase if move else "none")
+
+    def is_may_change(self, array, *names):
+        """`may-change r0 b`: exactly these hosts may change the volumes, and install guests."""
+        pools = ((name, host.agent.guests.pools.get(array)) for name, host in self.hosts.items())
+        return {name for name, pool in pools if pool and pool.share.may_change} == {*names}
 
     def is_holders(self, array, *names):
         running = self.world.newest(array).state.running
@@ -228,7 +276,14 @@ class FailoverCommands:
         return SetFailoverMode(array, model.Mode(mode))
 
     def change_move(self, array, name, how="live"):
-        return MoveFailover(array, name, how == "cold")
+        """`move r0 b [cold|owner-only]`"""
+        return MoveFailover(array, name, how == "cold", how == "owner-only")
+
+    def change_move_guests(self, array, guests, name, how="live"):
+        return MoveGuests(array, tuple(guests.split(",")), name, how == "cold")
+
+    def change_evacuate(self, name):
+        return Evacuate(name)
 
     def change_drain(self, name, word="on"):
         return SetDrained(name, word != "off", word == "cold")

@@ -76,7 +76,7 @@ class Host(Md):
         self.arrays_outlive_daemon = False
         self.starts = 0
         self.hazards: Hazards = ()
-        self.agent = ServiceAgent(lambda: world.now_ms)
+        self.agent = ServiceAgent(lambda: world.now_ms, world.guest_storage)
         self.wipe()
         self.reset_md()
         self.watchdog = Watchdog(self)
@@ -172,7 +172,7 @@ class Host(Md):
         if self.core is not None:
             self.kill()
         self.reset_md()
-        self.agent = ServiceAgent(self.agent.clock_ms)
+        self.agent = self.agent.rebooted()
 
     def thaw(self) -> None:
         self.frozen = False

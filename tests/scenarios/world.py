@@ -12,6 +12,7 @@ from mdcluster.core.events import PeerDown, PeerUp, Received
 from mdcluster.core.messages import Message
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
     ArrayId,
@@ -24,6 +25,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.upgrade import offered_level
 from tests.scenarios import formatting
 from tests.scenarios.script import ScenarioError
+from tests.support.guest_host import GuestStorage
 from tests.timings import short_timing
 
 STEP_MS = 1
@@ -114,6 +116,7 @@ class World:
         self.leave_records = []
         self.sites = {}  # the site of each host and disk, by name
         self.witness = None
+        self.guest_storage = GuestStorage(self._has_guest_areas)
         self.founding_level: int | None = None  # set if an earlier release founds the cluster
         self.preemption = False
         self.preemption_aborts = True
@@ -217,6 +220,9 @@ class World:
                     f"{self.now_ms} ms: {writer.name} copies {array} {formatting.span(lo, hi)}, "
                     f"{host.name} holds only {formatting.span(held_lo, held_hi)}"
                 )
+
+    def _has_guest_areas(self) -> bool:
+        return self.newest("cluster").state.supports(Feature.GUEST_AREA)
 
     def newest(self, key: str) -> Entry | None:
         """Return the newest entry for `key` that any live node has stored."""

@@ -27,7 +27,8 @@ def random_command(world):
 
 
 def check_start(world, host, state):
-    """Check that an exclusive array runs on only one host, or on two during a migration."""
+    """Check that an exclusive array runs on only one host, on two during a migration, or on the
+    holders of a failover."""
     if not state.exclusive:
         return
     world.event_counts["exclusive_starts"] += 1
@@ -37,10 +38,11 @@ def check_start(world, host, state):
     users = [host, *(h for h in world.hosts if h is not host and _can_use(h, state))]
     migrates = any(c.migrate and c.node == user.node for c in starts for user in users)
     groups = world.failovers.groups if world.failovers else ()
-    migrates = migrates or any(one.migration and state.uuid in one.arrays for one in groups)
+    groups = [one for one in groups if state.uuid in one.arrays]
+    others = max([migrates, *(bool(one.migration) + len(one.holdings) for one in groups)])
     newest = world.check.committed_newest[state.uuid].state  # `state` may be outdated
     listed = any(all(user.incarnation in s.running for user in users) for s in (state, newest))
-    if len(users) > 1 + (migrates and listed):
+    if len(users) > 1 + others * listed:
         names = ", ".join(user.name for user in users)
         world.check.fail(f"(4) exclusive {state.name} runs on {names}")
 

@@ -25,11 +25,11 @@ from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import places
-from mdcluster.core.rules.failover.guests import guest_names
 from tests.sim import held_levels, site_worlds, ties
 from tests.sim.faults import SECOND_US
 from tests.sim.reservations import WRITE_SETTLE_US
 from tests.sim.swarm import random_config
+from tests.support.guest_host import GuestStorage
 from tests.support.service_agent import ServiceAgent
 
 SEED_MODULUS = 7
@@ -48,18 +48,13 @@ MINIMUM_COUNTS["failovers, changed"] = 0.02
 MINIMUM_COUNTS["failovers, undone"] = 0.003
 
 
-def _recorded_services(group):
-    """The model of the agent keeps its pool in `guests`, where the settings have only an order."""
-    services = group.config.services
-    return replace(services, guests=guest_names(group)) if services.libvirt else services
-
-
 class Failovers:
     """Keeps the first arrays in a group, and runs `actions` at random in the fault phase."""
 
     def __init__(self, actions, run):
         self.run, self.world, self.rng, self.actions = run, run.world, run.rng, actions
-        self.agents = {host: ServiceAgent(host.clock_ms) for host in self.world.hosts}
+        self.storage = GuestStorage(partial(self.world.supports, Feature.GUEST_AREA))
+        self.agents = {host: ServiceAgent(host.clock_ms, self.storage) for host in self.world.hosts}
         self._told = {}  # by host: its daemon's start, and the last event that this daemon got
         self._seen = {}
         self._readonly = set()  # the arrays that were read-only when a move was asked for
@@ -81,7 +76,7 @@ class Failovers:
         return self.cluster.failovers if self.cluster else ()
 
     def on_power_loss(self, host):
-        self.agents[host] = ServiceAgent(host.clock_ms)
+        self.agents[host] = self.agents[host].rebooted()
 
     def carry_out(self, host, effect):
         if type(effect) is not AllowServices:
@@ -96,9 +91,9 @@ class Failovers:
                 continue
             if agent.readiness is not Readiness.ABSENT:
                 self._work(host, agent)
-            if host.up and self._told.get(host) != (host.starts, agent.observed):
-                self._told[host] = host.starts, agent.observed
-                host.deliver(agent.observed)
+            if host.up and self._told.get(host) != (host.starts, observed := agent.observed):
+                self._told[host] = host.starts, observed
+                host.deliver(observed)
             if agent.wants_reboot:
                 self._power_cycle(host)
         self._check_never_two()
@@ -114,13 +109,13 @@ class Failovers:
         host.crash(power=True)
         self.world.after_us(self.rng.randrange(SECOND_US // 3, 2 * SECOND_US), host.start_again)
 
-    def _servers(self, key):
+    def servers(self, key):
         return [host for host, agent in self.agents.items() if agent.serves(key)]
 
     def _check_never_two(self):
-        shared = {group.key for group in self.groups if group.migration}
+        holders = {one.key: 1 + bool(one.migration) + len(one.holdings) for one in self.groups}
         for key in self.world.workload.arrays:
-            if len(servers := self._servers(key)) > (2 if key in shared else 1):
+            if len(servers := self.servers(key)) > holders.get(key, 1):
                 self.world.check.fail(f"(13) {key} is served twice: {[x.name for x in servers]}")
         used = [
             name
@@ -202,11 +197,11 @@ class Failovers:
             ownership = group.ownership
             runs = ownership and ownership.stage is Stage.RUNNING and not group.target
             runs = runs and not group.has_fault
-            owners = [self.world.incarnations[ownership.owner]] if runs else None
-            if not started == self._servers(group.key) == owners:
+            owners = {*places.holder_nodes(group)} if runs else None
+            if started != self.servers(group.key) or {x.node for x in started} != owners:
                 reasons.append(f"(13) {group.key} is not served by one owner: {group}")
-            elif group.former_services or (
-                self.agents[owners[0]].services[group.key] != _recorded_services(group)
+            elif group.former_services or any(
+                self.agents[host].services[group.key] != group.config.services for host in started
             ):
                 reasons.append(f"(13) {group.key} does not run what is recorded: {group}")
         return reasons
@@ -239,8 +234,9 @@ class Failovers:
             self._submit(SetDrained(name, on=False))
 
     def _any_host(self):
-        """Pick a host, with a bias towards the owners."""
-        owners = [self.world.incarnations[x.ownership.owner] for x in self.groups if x.ownership]
+        """Pick a host, with a bias towards the holders."""
+        nodes = [node for x in self.groups if x.ownership for node in places.holder_nodes(x)]
+        owners = [host for node in nodes for host in self.world.hosts if host.node == node]
         return self.rng.choice(self.world.hosts + 3 * owners)
 
     def configure(self):
@@ -337,13 +333,13 @@ class Failovers:
     def lose_carrier_for_good(self):
         group = self.groups[0]
         if not any(agent.without_carrier for agent in self.agents.values()):
-            for host in self._servers(group.key):
+            for host in self.servers(group.key):
                 self.agents[host].without_carrier = (group.key,)
 
     def hold_open(self, limit_us=40 * SECOND_US):
         """Open an array on its owner, as a backup does, and ask for a move."""
         group = self.rng.choice(self.groups)
-        for host in self._servers(group.key):
+        for host in self.servers(group.key):
             if array := host.md.arrays.get(self.rng.choice(group.arrays)):
                 array.has_other_user, for_us = True, self.rng.randrange(limit_us // 4, limit_us)
                 self.world.after_us(for_us, setattr, array, "has_other_user", False)
@@ -388,7 +384,7 @@ class _SiteFaults(site_worlds.SiteFaults):
         return 10 * SECOND_US + fence_us + self._hang_us()
 
     def _expect_writes(self, site, workload):
-        if self.run.in_fault_phase and not self._failovers._servers(self.uuid):
+        if self.run.in_fault_phase and not self._failovers.servers(self.uuid):
             self.world.check.fail(f"(13) no site serves {self._failovers.groups}")
 
 

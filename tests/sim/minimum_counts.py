@@ -93,6 +93,8 @@ COMMAND_MINIMUMS = {
     "SetFailover": 0.04,
     "SetFailoverMode": 0.015,
     "MoveFailover": 0.02,
+    "MoveGuests": 0.02,
+    "Evacuate": 0.002,
     "SetDrained": 0.015,
     "ClearFailures": 0.008,
     "SetCheckWindow": 0.01,

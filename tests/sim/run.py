@@ -1,7 +1,7 @@
 """Run the simulator on many seeds, or replay one seed with a log of its events.
 
     python -m tests.sim.run --seeds 1000 [--first 1|random] [--jobs 2]
-                            [--witness|--sites|--failover] [--held]
+                            [--witness|--sites|--failover|--guests] [--held]
     python -m tests.sim.run --replay SEED [--everything]
 
 The report shows the simulated time, the speed and the counts of faults and commands. The run fails
@@ -26,6 +26,7 @@ from dataclasses import dataclass, field, replace
 
 from tests.sim import (
     apply_worlds,
+    bystanders,
     failover,
     gate_worlds,
     held_levels,
@@ -70,6 +71,8 @@ def hold_of(seed):
         return held_levels.draw(seed)
     if any(seed % x.SEED_MODULUS == 0 for x in (hiccups, site_worlds, gate_worlds)):
         return held_levels.draw(seed, may_restart=False)
+    if has_guests(seed) and bystanders.is_calm(seed):
+        return None
     if has_failovers(seed):
         return failover.hold_of(seed)
     is_scripted = any(seed % x.SEED_MODULUS == 0 for x in (shutdown_worlds, apply_worlds))
@@ -85,8 +88,11 @@ def config_without_hold(seed):
         return site_worlds.site_config(seed)
     if seed % gate_worlds.SEED_MODULUS == 0:
         return gate_worlds.error_gate_config(seed)
+    if has_guests(seed):
+        is_calm = bystanders.is_calm(seed)
+        return bystanders.bystander_config(seed) if is_calm else migration.guest_config(seed)
     if has_failovers(seed):
-        return migration.guest_config(seed) or failover.failover_config(seed)
+        return failover.failover_config(seed)
     if seed % shutdown_worlds.SEED_MODULUS == 0:
         return shutdown_worlds.shutdown_config()
     if seed % apply_worlds.SEED_MODULUS == 0:
@@ -99,6 +105,10 @@ def has_failovers(seed):
     return seed % failover.SEED_MODULUS == 0 and all(seed % one.SEED_MODULUS for one in earlier)
 
 
+def has_guests(seed):
+    return has_failovers(seed) and migration.has_guests(seed)
+
+
 def run_one(seed: int, make_config=config_for_seed) -> Result:
     try:
         world, violation = run_seed(seed, node_core, make_config(seed))
@@ -107,6 +117,7 @@ def run_one(seed: int, make_config=config_for_seed) -> Result:
     load = Counter(world.event_counts)
     load["witness worlds"] = int(seed % SEED_MODULUS == 0)
     load["failover worlds"] = int(has_failovers(seed))
+    load["guest worlds"] = int(has_guests(seed))
     load["events"] = world.events
     load["messages"] = world.network.sent
     load["messages lost"] = world.network.lost
@@ -160,6 +171,8 @@ def counts_below_minimum(load: Counter[str], seeds: int) -> list[str]:
         wanted = held_levels.MINIMUM_COUNTS
     elif load["site worlds"] == seeds:
         wanted = site_worlds.MINIMUM_COUNTS
+    elif load["guest worlds"] == seeds:
+        wanted = migration.MINIMUM_COUNTS
     elif load["failover worlds"] == seeds:
         wanted = failover.MINIMUM_COUNTS | migration.MINIMUM_COUNTS
     else:
@@ -195,6 +208,7 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--witness", action="store_true", help="only worlds with a witness")
     parser.add_argument("--sites", action="store_true", help="only worlds with two sites")
     parser.add_argument("--failover", action="store_true", help="only worlds with failovers")
+    parser.add_argument("--guests", action="store_true", help="only worlds with guests")
     parser.add_argument("--held", action="store_true", help="only seeds that hold a feature level")
     parser.add_argument("--no-floors", action="store_true", help="too few seeds to judge the load")
     parser.add_argument("--replay", type=int)
@@ -215,6 +229,8 @@ def main(argv: list[str] | None = None) -> int:
         seeds = (seed for seed in seeds if seed % SEED_MODULUS and seed % hiccups.SEED_MODULUS)
     if args.failover:
         seeds = filter(has_failovers, seeds)
+    if args.guests:
+        seeds = filter(has_guests, seeds)
     if args.held:
         seeds = filter(hold_of, seeds)
     chosen = list(itertools.islice(seeds, args.seeds))

@@ -6,15 +6,16 @@ from functools import partial
 import pytest
 
 from mdcluster.core.local import services
-from mdcluster.core.model.failover import Duty
+from mdcluster.core.model.failover import Cause, Duty, Holding, Stage
+from mdcluster.core.rules.failover import guests, holders, moves, places, planning, remembered, room
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
-from mdcluster.core.rules.failover import remembered
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.writer.failover.failed_starts import FailedStarts
 from mdcluster.core.writer.failover.reconciler import FailoverReconciler
-from tests.sim import failover, migration, ties
+from tests.sim import bystanders, failover, migration, ties
 from tests.sim.catching import assert_caught
+from tests.sim.held_levels import Hold
 from tests.sim.planted import PlantedBug
 from tests.sim.swarm import RunConfig
 from tests.support.guest_host import GuestHost
@@ -29,14 +30,38 @@ def only(*actions):
     return lambda: RunConfig(script=script, faults=(), assume_clean=True)
 
 
-def with_guests(*actions, strikes=()):
+def with_guests(*actions, strikes=(), hold=None):
     script = partial(migration.Migrations, actions, strikes)
-    return lambda: RunConfig(script=script, faults=(), assume_clean=True)
+    return lambda: RunConfig(script=script, faults=(), assume_clean=True, hold=hold)
 
 
-def _instead_of(duty, wrong):
-    right = migrations.duty_of
-    return lambda *args: wrong if right(*args) is duty else right(*args)
+def with_power_cuts():
+    return bystanders.config_with(("strike_a_holder",), ("cut_power",), hosts=4)
+
+
+def _instead_of(module, duty, wrong):
+    right = module.duty_of
+    return module, "duty_of", lambda *args: wrong if right(*args) is duty else right(*args)
+
+
+def _wrong_share(change):
+    right = places.share_of
+    return places, "share_of", lambda *args: (share := right(*args)) and change(share)
+
+
+def _stopping_all(failover, scene, right=holders._with_heir):
+    """One holder's end stops all others."""
+    if any(one.is_stranded for one in failover.places):
+        for one in places.holdings_by_node(failover).values():
+            if places.is_live(one.ownership) and one.ownership.join_epochs:
+                stopping = replace(one.ownership, stage=Stage.STOPPING)
+                failover = places.with_holding(failover, Holding(stopping, Cause.HOST_LOST))
+    return right(failover, scene)
+
+
+def _own_guests(failover, status, right=guests.listed_in):
+    listed = right(failover, status)
+    return listed and {name: one for name, one in listed.items() if one.is_live}
 
 
 def _resume_anyway(_self, name, peer):
@@ -46,7 +71,50 @@ def _resume_anyway(_self, name, peer):
 
 PLANTED_FAILOVER = {
     "two_holders_start_guests": PlantedBug(
-        ((migrations, "duty_of", _instead_of(Duty.SHARE, Duty.ALONE)),), with_guests(), "(13)"
+        (_instead_of(migrations, Duty.SHARE, Duty.ALONE),), with_guests(hold=Hold(9)), "(13)"
+    ),
+    "a_holder_starts_foreign_guests": PlantedBug(
+        (_wrong_share(lambda x: replace(x, placed=x.placed + x.foreign, foreign=())),),
+        with_guests(),
+        "on both",
+    ),
+    "a_moving_guest_is_started": PlantedBug(
+        (_wrong_share(lambda x: replace(x, placed=x.placed + x.moving)),), with_guests(), "on both"
+    ),
+    "a_move_awaits_no_confirmation": PlantedBug(
+        ((moves, "has_confirmed", lambda *_: True),), with_guests(), "(13)"
+    ),
+    "every_holder_changes_volumes": PlantedBug(
+        (_wrong_share(lambda x: replace(x, may_change=not x.moving)),), with_guests(), "and so may"
+    ),
+    "volumes_change_in_a_move": PlantedBug(
+        (_wrong_share(lambda x: replace(x, may_change=x.is_owner)),), with_guests(), "sends guests"
+    ),
+    "the_role_leaves_an_anchored_guest": PlantedBug(
+        ((planning, "_is_bound", lambda _: False), _instead_of(places, Duty.YIELD, Duty.SHARE)),
+        with_guests("snapshot", "move_owner"),
+        "the anchored guest",
+    ),
+    "a_holder_with_guests_is_dismissed": PlantedBug(
+        ((holders, "_is_in_use", lambda failover, _: bool(failover.move)),),
+        with_guests(),
+        "must stop",
+    ),
+    "a_death_stops_the_bystanders": PlantedBug(
+        ((holders, "_with_heir", _stopping_all),), with_power_cuts, "the bystander"
+    ),
+    "a_takeover_ignores_memory": PlantedBug(
+        ((room, "needs_mib", lambda failover: {x.uuid: 0 for x in failover.places or ()}),),
+        with_power_cuts,
+        "overfill",
+    ),
+    "the_owner_lists_only_its_guests": PlantedBug(
+        ((guests, "listed_in", _own_guests),), with_guests("switch_guest"), "dropped out"
+    ),
+    "an_idle_holder_stays": PlantedBug(
+        ((holders, "_without_idle_holders", lambda failover: failover),),
+        lambda: replace(with_guests()(), settle_limit_us=5_000_000),
+        "without guests remains",
     ),
     "a_holder_is_dropped_within_its_lease": PlantedBug(
         ((FailoverReconciler, "_has_lease_ended", lambda *_: True),),
@@ -58,7 +126,7 @@ PLANTED_FAILOVER = {
     ),
     "a_stale_copy_is_kept": PlantedBug(
         ((GuestHost, "kill_arrivals", lambda *_: None),),
-        with_guests("lose_reply", "move_cold", strikes=("cut_power",)),
+        with_guests("lose_reply", "move_guests_cold"),
         "a stale copy",
     ),
     "a_migration_starts_a_guest_that_is_off": PlantedBug(

@@ -54,7 +54,7 @@ def _script(failovers, fault, writer):
     world = failovers.world
     yield SET_UP_S - 2
     key = world.workload.arrays[0]
-    if not (servers := failovers._servers(key)):
+    if not (servers := failovers.servers(key)):
         world.check.fail("(13) nobody serves before the cut")
     roles = {"owner": servers[0], "standby": world.hosts[1 - servers[0].index]}
     world.workload.submit_command(TransferWriter(roles[writer].node))
@@ -79,9 +79,9 @@ def _script(failovers, fault, writer):
         world.after_us(world.rng.randrange(SECOND_US), roles[role].deliver, CarrierChanged(False))
     for _ in range(10 * _takeover_s(world.timing)):
         yield 0.1
-        if winning_role == "owner" and failovers._servers(key) != [winner]:
+        if winning_role == "owner" and failovers.servers(key) != [winner]:
             break
-    if failovers._servers(key) != [winner] or winner.boots != boots:
+    if failovers.servers(key) != [winner] or winner.boots != boots:
         world.check.fail(f"(13) the {winning_role} does not win: {fault}, and the {writer} writes")
     for disk, index in lost:
         disk.bad_reads.discard(index)

@@ -8,6 +8,7 @@ from mdcluster.core.model.cluster import ClusterState, Entry, FailedFence, Tombs
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
 from mdcluster.core.model.hazards import FenceHazard, VoterHazards
 from mdcluster.core.model.ids import ARRAYS_MAX, CLUSTER_KEY
+from mdcluster.core.model.places import TRIED_MAX, GuestPlace, Move
 from mdcluster.core.rules.failover.guests import DETAILED_NOTES_MAX
 from mdcluster.core.rules.failover.remembered import with_failed_start
 from mdcluster.failover.model.guests import NAME_BYTES_MAX
@@ -16,7 +17,7 @@ from tests.support.largest_array import INCARNATIONS, RECENT, VERSION, uuid
 NAME = "n" * 63
 
 
-def _group(rng, is_changing):
+def _group(rng, names, is_changing):
     def text(size_bytes):
         return rng.randbytes(size_bytes // 2).hex()
 
@@ -35,6 +36,19 @@ def _group(rng, is_changing):
         detail = text(model.DETAIL_BYTES_MAX) if index < DETAILED_NOTES_MAX else ""
         substate = rng.choice([*model.GuestSubstate])
         return model.GuestNote(index, rng.choice(troubles), substate, 3, detail)
+
+    def place():
+        home, target, *tried = rng.sample(names, 2 + TRIED_MAX)
+        node, memory_mib = rng.choice(INCARNATIONS).node, rng.getrandbits(22)
+        return GuestPlace(
+            uuid(rng.getrandbits(128)),
+            node,
+            is_moving=True,
+            memory_mib=memory_mib,
+            home=home,
+            target=target,
+            tried=tuple(tried),
+        )
 
     ownership = model.Ownership(INCARNATIONS[0], (1 << 31,) * count, model.Stage.RELEASING, 999)
     group = model.Failover(
@@ -61,6 +75,10 @@ def _group(rng, is_changing):
         turn=1 << 31,
         moves_cold=True,
         pool=tuple(text(NAME_BYTES_MAX) for _ in range(model.GUESTS_MAX)),
+        places=tuple(place() for _ in range(model.GUESTS_MAX)),
+        holdings=tuple(model.Holding(replace(ownership, owner=x)) for x in INCARNATIONS[1:]),
+        move=Move(INCARNATIONS[0].node, INCARNATIONS[1].node),
+        next_owner=NAME,
     )
     for _ in INCARNATIONS:
         group = with_failed_start(group, text(len(NAME) + 1)[1:], text(model.DETAIL_BYTES_MAX))
@@ -70,13 +88,15 @@ def _group(rng, is_changing):
 
 def cluster_entry():
     rng = random.Random(1)
+    names = [rng.randbytes(len(NAME)).hex()[: len(NAME)] for _ in INCARNATIONS]
+    groups = (_group(rng, names, n < model.CHANGES_MAX) for n in range(model.FAILOVERS_MAX))
     state = ClusterState(
         uuid(0),
         NAME,
         tuple(Voter(NAME, incarnation.node) for incarnation in INCARNATIONS),
         tuple(Tombstone(uuid(n), VERSION, 1 << 31) for n in range(2 * ARRAYS_MAX)),
         level=MAX_FEATURE_LEVEL,
-        failovers=tuple(_group(rng, n < model.CHANGES_MAX) for n in range(model.FAILOVERS_MAX)),
+        failovers=tuple(groups),
         drained=(NAME,) * len(INCARNATIONS),
         failed_fences=tuple(
             FailedFence(NAME, provider, rng.randbytes(model.DETAIL_BYTES_MAX // 2).hex())

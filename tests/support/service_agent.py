@@ -5,7 +5,7 @@ from dataclasses import replace
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.events import ServicesObserved
 from mdcluster.core.model.failover import Action, Readiness, ServiceState, ServiceStatus, Unfitness
-from tests.support.guest_host import GuestHost
+from tests.support.guest_host import GuestHost, GuestStorage
 
 AGENT_EFFECTS = (ControlServices, AllowServices, RebootHost)
 NO_CARRIER = "eth0 has no carrier"
@@ -14,7 +14,7 @@ NO_CARRIER = "eth0 has no carrier"
 class ServiceAgent:
     """The agent of one boot of a host. Its owner calls `work` from time to time."""
 
-    def __init__(self, clock_ms):
+    def __init__(self, clock_ms, storage=None):
         self.clock_ms = clock_ms
         self.readiness = Readiness.READY
         self.statuses = {}
@@ -28,20 +28,23 @@ class ServiceAgent:
         self.fails_changes = False
         self.orders = {}  # the latest `RUN` of each group
         self.services = {}  # of each started group
-        self.guests = GuestHost(lambda: self.has_lease)
+        self.guests = GuestHost(lambda: self.has_lease, storage or GuestStorage())
         self.definitions = {}  # of each group, as it was started or as the user has edited them
 
     @property
     def observed(self):
         unfit = tuple(Unfitness(group, NO_CARRIER) for group in self.without_carrier)
-        return ServicesObserved(
-            self.readiness, tuple(map(self._shown, self.statuses.values())), unfit
-        )
+        statuses = tuple(map(self._shown, self.statuses.values()))
+        return ServicesObserved(self.readiness, statuses, unfit, self.guests.memory_mib)
+
+    def rebooted(self):
+        """Return the agent of this host's next boot."""
+        agent = ServiceAgent(self.clock_ms, self.guests.storage)
+        agent.guests.memory_mib = self.guests.memory_mib
+        return agent
 
     def _shown(self, status):
         status = replace(status, definitions=self.definitions.get(status.group, ""))
-        if (services := self.services.get(status.group)) and services.libvirt:
-            status = replace(status, pool=services.guests)
         if status.state is ServiceState.STARTING:
             return replace(status, step=self.step)
         has_fault = status.state is ServiceState.UP and status.group in self.without_carrier
@@ -75,10 +78,8 @@ class ServiceAgent:
             )
         elif not runs and status.state not in (ServiceState.DOWN, ServiceState.STUCK):
             self._set(status, ServiceState.STOPPING)
-            self.guests.admitted -= {*self._guests_of(order.group)}
-
-    def _guests_of(self, group):
-        return self.services[group].guests if group in self.services else ()
+            if order.group in self.started:
+                self.guests.begin_stop(order.group)
 
     def work(self, peers=None):
         """`peers` has the `GuestHost` of each node, by name."""
@@ -87,10 +88,7 @@ class ServiceAgent:
                 if self.cannot_stop and status.group in self.started:
                     self._set(status, ServiceState.STUCK, "the mount is busy")
                 else:
-                    self._set(self._with_guests(status), ServiceState.DOWN)
-                    self.guests.stop(self._guests_of(status.group))
-                    self.started.discard(status.group)
-                    self.services.pop(status.group, None)
+                    self._stop(status)
             elif status.state in (ServiceState.STARTING, ServiceState.UP) and self.has_lease:
                 if status.group not in self.started:
                     self.started.add(status.group)
@@ -100,39 +98,52 @@ class ServiceAgent:
                 elif not self.step:
                     self._set(self._with_duty(self._changed(status), peers), ServiceState.UP)
 
+    def _stop(self, status):
+        if status.group in self.started:
+            status = self._with_guests(status)
+            facts = status.facts and tuple(replace(x, is_live=False) for x in status.facts)
+            status = replace(status, facts=facts)
+            self.guests.stop(status.group)
+            self.started.remove(status.group)
+            del self.services[status.group]
+        self._set(status, ServiceState.DOWN)
+
     def _with_duty(self, status, peers):
         order = replace(self.orders[status.group], services=self.services[status.group])
-        if (error := self.guests.work(order, peers, is_new=order.turn != status.turn)) is not None:
+        if (error := self.guests.work(order, peers)) is not None:
             kept = status.duty_error if order.turn == status.turn else ""
             status = replace(status, turn=order.turn, duty_error=error or kept)
         return self._with_guests(status)
 
     def _run(self, order):
-        services = order.services
-        if services.libvirt:  # The list is only an order, and `services.guests` becomes the pool.
-            pool = self._guests_of(order.group) if order.group in self.services else order.guests
-            first = (x for x in services.guests if x in pool)
-            services = replace(services, guests=tuple(dict.fromkeys((*first, *sorted(pool)))))
-        self.guests.stop({*self._guests_of(order.group)} - {*services.guests})
-        self.services[order.group] = services
+        self.guests.open(order)
+        self.services[order.group] = order.services
         self.definitions[order.group] = order.definitions
 
-    def install(self, group, name):
+    def install(self, group, guest, name=""):
         """Do as virt-install does on the owner."""
-        services = self.services[group]
-        self.services[group] = replace(services, guests=(*services.guests, name))
-        self.guests.start(name)
+        assert self.guests.pools[group].share.may_change, "the hook refuses a new guest"
+        self.guests.define(group, guest, name or guest)
+        self.guests.start(guest)
+        self._report_guests(group)
+
+    def rename(self, group, guest, name):
+        self.guests.define(group, guest, name)
+        self._report_guests(group)
+
+    def undefine(self, group, guest):
+        self.guests.undefine(group, guest)
+        self._report_guests(group)
+
+    def _report_guests(self, group):
         self.statuses[group] = self._with_guests(self.statuses[group])
 
-    def undefine(self, group, name):
-        services = self.services[group]
-        self.services[group] = replace(
-            services, guests=(*(x for x in services.guests if x != name),)
-        )
-        self.guests.stop([name])
-
     def _with_guests(self, status):
-        return replace(status, guests=self.guests.statuses(self._guests_of(status.group)))
+        guests = self.guests.statuses(status.group)
+        if not (pool := self.guests.pools[status.group]).is_in_area:
+            return replace(status, guests=guests)
+        names, facts = tuple(pool.names.values()), self.guests.facts(status.group)
+        return replace(status, guests=guests, pool=names, facts=facts)
 
     def _changed(self, status):
         if (order := self.orders[status.group]).revision <= status.revision:

@@ -5,8 +5,13 @@
 
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Final
 
 from mdcluster.core.model.ids import NodeId
+
+TRIED_MAX: Final = 2
+"""A guest that this many nodes have failed to take gets no further holder until the next command.
+That also keeps the cluster entry small."""
 
 
 @dataclass(frozen=True, slots=True)

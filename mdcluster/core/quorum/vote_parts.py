@@ -7,7 +7,7 @@ because a voter's entries do not change until the term has a writer.
 from dataclasses import replace
 
 from mdcluster.core.messages import Vote
-from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.ids import ARRAYS_PER_MESSAGE_MAX
 from mdcluster.core.rules.failover.guests import has_guests
 
@@ -16,18 +16,27 @@ ENTRIES_PER_PART = ARRAYS_PER_MESSAGE_MAX + 8
 
 
 def split(vote: Vote) -> list[Vote]:
-    total, size = len(vote.entries), _entries_per_part(vote)
-    if total <= size:
+    size = _entries_per_part(vote)
+    # The places of many guests can fill a message by themselves.
+    large = tuple(filter(_has_places, vote.entries))
+    rest = tuple(one for one in vote.entries if not _has_places(one))
+    if len(rest) <= (1 if large else size):
         return [vote]
+    parts = [large] if large else []
+    parts += [rest[at : at + size] for at in range(0, len(rest), size)]
     return [
         replace(
             vote,
-            entries=vote.entries[at : at + size],
-            on_members=() if at else vote.on_members,
-            total_entries=total,
+            entries=part,
+            on_members=() if index else vote.on_members,
+            total_entries=len(vote.entries),
         )
-        for at in range(0, total, size)
+        for index, part in enumerate(parts)
     ]
+
+
+def _has_places(entry: Entry) -> bool:
+    return isinstance(entry.state, ClusterState) and any(x.places for x in entry.state.failovers)
 
 
 def _entries_per_part(vote: Vote) -> int:

@@ -7,7 +7,7 @@ import pytest
 from mdcluster.core.env import Env
 from mdcluster.core.local import services
 from mdcluster.core.local.services import LocalServices
-from mdcluster.core.rules.failover import guests, nesting
+from mdcluster.core.rules.failover import guests, holders, moves, nesting, places, planning, room
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
@@ -19,6 +19,10 @@ from tests.scenarios.planted.check import assert_caught
 
 def _ended_at_once(group, *_):
     return replace(group, former_services=None)
+
+
+def _plenty(memory_mib):
+    return dict.fromkeys(memory_mib, 1 << 40)
 
 
 BUGS = {
@@ -73,7 +77,7 @@ BUGS = {
     "cold_is_ignored": (rules, "_moving_cold", lambda group, cold: group, "migration"),
     "an_address_migrates": (migrations, "obstacle", lambda _: "", "migration"),
     "the_peer_comes_unannounced": (migrations, "may_activate", lambda *_: True, "migration"),
-    "a_migration_waits_for_ever": (migrations, "PATIENCE", 999, "migration"),
+    "a_migration_waits_for_ever": (moves, "PATIENCE", 999, "migration"),
     "no_turn_is_awaited": (migrations, "has_confirmed", lambda *_: True, "migration-split"),
     "a_failure_stops_the_peer": (migrations, "_has_guests", lambda _: False, "migration-split"),
     "a_failed_migration_repeats": (migrations, "_failed", lambda x, _: x, "migration-split"),
@@ -83,6 +87,20 @@ BUGS = {
         lambda *_, **__: None,
         "migration-faults",
     ),
+    "a_move_ends_unconfirmed": (moves, "has_confirmed", lambda *_: True, "places-move"),
+    "a_holder_ends_in_its_lease": (
+        FailoverReconciler,
+        "_has_lease_ended",
+        lambda *_: True,
+        "places-deaths",
+    ),
+    "a_dead_owner_has_no_heir": (holders, "_with_heir", lambda group, _: group, "places-deaths"),
+    "a_dead_host_keeps_its_move": (moves, "_ended", lambda group, *_, **__: group, "places-faults"),
+    "a_failed_move_is_silent": (moves, "given_up", lambda group, _: group, "places-failed-move"),
+    "an_anchor_holds_nothing": (planning, "_is_bound", lambda _: False, "places-anchored"),
+    "a_refusal_to_yield_is_ignored": (moves, "duty_error", lambda *_: None, "places-owner"),
+    "a_new_share_has_no_new_turn": (places, "with_turn", lambda _, after: after, "places-owner"),
+    "a_host_has_any_memory": (room, "free_mib", lambda _, mib, __: _plenty(mib), "places-memory"),
     "nested_mounts_get_a_common_candidate": (nesting, "clashes", lambda *_: [], "nesting"),
     "an_occupied_node_is_eligible": (nesting, "occupied_nodes", lambda *_: {}, "nesting"),
     "nested_starts_race": (nesting, "takes_occupied_node", lambda *_: False, "nesting"),

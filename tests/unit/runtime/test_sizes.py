@@ -59,8 +59,8 @@ def test_a_vote_for_the_largest_cluster_can_be_given(has_failures: bool) -> None
     entries.insert(0, replace(entry, state=cluster))
     on_members = tuple((entry.key, VERSION) for entry in entries)
     vote = Vote(1 << 31, True, "", tuple(entries), on_members)
-    largest = vote_parts.split(vote)[0]
-    assert CODEC.decode(CODEC.encode(largest)) == largest
+    for part in vote_parts.split(vote)[:2]:
+        assert CODEC.decode(CODEC.encode(part)) == part
 
 
 async def test_an_oversized_dry_run_is_refused(rig: Rig) -> None:

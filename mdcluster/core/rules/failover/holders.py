@@ -153,8 +153,8 @@ def _with_stranded(failover: Failover, scene: Scene) -> Failover:
             return place
         name = scene.name_of(holding.ownership.owner.node)
         has_failed = holding.cause in (Cause.SERVICE_FAILED, Cause.STORAGE_LOST)
-        tried = tuple(dict.fromkeys((*place.tried, name))) if has_failed else place.tried
-        return replace(place, node=None, is_stranded=True, tried=tried)
+        place = places.with_tried(place, name) if has_failed else place
+        return replace(place, node=None, is_stranded=True)
 
     off = guests.guests_off(failover)
     fresh = (GuestStatus(x, GuestState.OFF if x in off else GuestState.RUNNING) for x in lost)

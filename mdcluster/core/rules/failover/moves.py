@@ -204,7 +204,7 @@ def _ended(
             return replace(place, is_leaving=False)
         if not has_failed:
             return place
-        place = replace(place, tried=tuple(dict.fromkeys((*place.tried, name))))
+        place = places.with_tried(place, name)
         return places.without_wish(place) if place.target == name else place
 
     after = places.with_places(replace(failover, move=None), ended)

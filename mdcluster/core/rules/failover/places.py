@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from mdcluster.core.model.failover import Duty, Failover, Holding, Ownership, Services, Stage
 from mdcluster.core.model.ids import NodeId
-from mdcluster.core.model.places import GuestPlace, MovePhase, Share
+from mdcluster.core.model.places import TRIED_MAX, GuestPlace, MovePhase, Share
 
 NameOf = Callable[[NodeId], str]
 
@@ -112,6 +112,10 @@ def has_wish(place: GuestPlace) -> bool:
 
 def without_wish(place: GuestPlace) -> GuestPlace:
     return replace(place, target="", is_leaving=False, is_cold=False)
+
+
+def with_tried(place: GuestPlace, node: str) -> GuestPlace:
+    return replace(place, tried=tuple(dict.fromkeys((*place.tried, node)))[-TRIED_MAX:])
 
 
 def placed_on(failover: Failover, place: GuestPlace, node: NodeId | None) -> GuestPlace:

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from mdcluster.core.model.failover import Failover
-from mdcluster.core.model.places import GuestPlace
+from mdcluster.core.model.places import TRIED_MAX, GuestPlace
 from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.guests import guests_off
 
@@ -83,9 +83,8 @@ def assign(
         )
 
     def is_usable(guest: GuestPlace, name: str) -> bool:
-        if must_fit:
-            return fits(guest, name) and name not in guest.tried
-        return name in holders or name not in guest.tried
+        may_try = name not in guest.tried and len(guest.tried) < TRIED_MAX
+        return (may_try and fits(guest, name)) if must_fit else (may_try or name in holders)
 
     for guest in sorted(guests, key=lambda one: one.uuid in off_uuids):
         if usable := [(rank(guest, name), name) for name in free if is_usable(guest, name)]:
