@@ -6,6 +6,7 @@ Modules that load `re` are imported on demand, because it slows the start of eve
 import os
 from collections.abc import Iterator
 from typing import Final, Self, TextIO
+lazy import textwrap
 
 from mdcluster.core.model.cures import Cure
 from mdcluster.core.model.message_parts import parts_of
@@ -41,8 +42,6 @@ def wrap(text: str, width: int, prefix: str, indent: str) -> list[str]:
     """Wrap `text` at blanks, unless `width` is 0. Lines after the first begin with `indent`."""
     if not (width and text) or len(prefix + text) <= width:
         return [prefix + text]
-    import textwrap  # noqa: PLC0415
-
     return textwrap.wrap(
         text,
         max(width, len(indent) + _TEXT_COLUMNS_MIN),

@@ -6,6 +6,7 @@ demand, because `--detail` must start quickly.
 
 import sys
 from collections.abc import Sequence
+lazy import signal
 
 from mdcluster.errors import MdclusterError
 from mdcluster.tools.cli import grammar
@@ -15,6 +16,10 @@ from mdcluster.tools.cli.command import Command, HelpRequest
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.mdadm import passthrough
 from mdcluster.tools.output import Output, discard_stdout, prepare_streams
+lazy from mdcluster.control.client import Client, socket_path
+lazy from mdcluster.tools.cli import usage
+lazy from mdcluster.tools.commands.changes import ChangeRunner
+lazy from mdcluster.tools.commands.reports import failure_exit_code
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
@@ -52,7 +57,6 @@ def _reraise_interrupt(error: BaseException | None) -> bool:
     finalizer. Python discards exceptions there, so the command would otherwise keep running."""
     if not isinstance(error, KeyboardInterrupt | SystemExit):
         return False
-    import signal  # noqa: PLC0415  most commands never need it
 
     def on_alarm(*_: object) -> None:
         raise error
@@ -79,8 +83,6 @@ def _run(words: list[str], output: Output) -> int:
     except UsageError:
         raise
     except MdclusterError as error:
-        from mdcluster.tools.commands.reports import failure_exit_code  # noqa: PLC0415
-
         output.error(error.refusal.text)
         return mdadm_code | failure_exit_code(command)
 
@@ -93,22 +95,16 @@ def _run_action(command: Command, output: Output) -> int:
         action = ACTIONS["setup"]
     if action.call_style is CallStyle.NOTHING:
         return int(action.load_function()(command, output))
-    from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
-
     path = socket_path(command.options.get("socket"))
     if action.call_style is CallStyle.SOCKET:
         return int(action.load_function()(command, path, output))
     with Client(path) as client:
         if action.call_style is CallStyle.CLIENT:
             return int(action.load_function()(command, client, output))
-        from mdcluster.tools.commands.changes import ChangeRunner  # noqa: PLC0415
-
         return ChangeRunner(command, client, output).run()
 
 
 def _help_text(request: HelpRequest) -> str:
-    from mdcluster.tools.cli import usage  # noqa: PLC0415
-
     if request.option == "version":
         return usage.version_text()
     if request.option == "help-config":

@@ -12,6 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 from uuid import UUID
 
+lazy from rich.console import Console
+lazy from rich.table import Table
+lazy from rich.text import Text
+
 from mdcluster.errors import MdclusterError
 from mdcluster.formatting import printable
 from mdcluster.metadata.errors import DeviceError, MetadataError
@@ -247,10 +251,6 @@ def _print_plain(table: Sequence[Sequence[str]]) -> None:
 
 
 def _print_rich(table: Sequence[Sequence[str]]) -> None:
-    from rich.console import Console  # noqa: PLC0415 - slow to import
-    from rich.table import Table  # noqa: PLC0415
-    from rich.text import Text  # noqa: PLC0415
-
     columns, *rows = ([Text(cell) for cell in row] for row in table)  # `Text` disables markup.
     shown = Table(box=None, pad_edge=True, header_style="bold")
     for column in columns:

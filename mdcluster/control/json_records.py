@@ -4,6 +4,9 @@ The supported types are `bool`, `int` (64 bits), `float`, `str`, string enums, n
 dataclasses, `tuple[X, ...]` and `X | None`. Fields with defaults are optional.
 """
 
+# `mdcadm` rarely needs it, and the daemon has loaded it already. `make fuzz` lacks `lazy import`.
+__lazy_modules__ = ["inspect"]
+
 import types
 from collections.abc import Callable
 from enum import StrEnum

@@ -1,6 +1,5 @@
 """The parsed form of an `mdcadm` command line."""
 
-# `from __future__ import annotations` would slow start-up: NamedTuple compiles string annotations.
 import os
 from collections.abc import Sequence
 from itertools import groupby

@@ -1,6 +1,5 @@
 """The types that describe an option of `mdcadm`. The options are listed in `table.py`."""
 
-# `from __future__ import annotations` would slow start-up: NamedTuple compiles string annotations.
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import NamedTuple

@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 from typing import Final
+lazy import difflib
+lazy import shlex
 
 from mdcluster.tools.cli.options import Option, OptionKind
 from mdcluster.tools.cli.table import OPTIONS, SYNONYMS
@@ -29,8 +31,6 @@ def similar_options(name: str) -> list[str]:
     for word in name.split("-"):
         if word in _OPTIONS_BY_WORD:
             return [*_OPTIONS_BY_WORD[word]]
-    import difflib  # noqa: PLC0415 - imported only after a typo, to keep start-up fast
-
     known = [*OPTIONS, *SYNONYMS, "forecast"]
     close = difflib.get_close_matches(name.lstrip("-"), known, n=2, cutoff=0.7)
     if close[:1] == ["forecast"]:
@@ -45,8 +45,6 @@ def similar_options(name: str) -> list[str]:
 def device_before_option(device: str, option: Option, value: str, rest: Sequence[str]) -> str:
     """Return the error for a device that precedes an option of misc mode.
     `rest` has the words after the option. An example is given only if it could be accepted."""
-    import shlex  # noqa: PLC0415 - imported only after a mistake, to keep start-up fast
-
     if option.kind in (OptionKind.DEVICELESS, OptionKind.NODE):
         return f"--{option.name} takes no device, but {device} is given"
     text = f"No action given for {device} in --misc mode; "

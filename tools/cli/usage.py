@@ -2,6 +2,7 @@
 
 from textwrap import TextWrapper
 from typing import Final
+lazy from importlib.metadata import PackageNotFoundError, version
 
 from mdcluster.tools.cli.options import CliMode, Option, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTION_GROUPS, OPTIONS, option_by_letter
@@ -130,8 +131,6 @@ def options_text() -> str:
 
 def version_text() -> str:
     """Return the version line. It names an mdadm version too, because libblockdev parses that."""
-    from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415
-
     try:
         own = f"v{version('mdcluster')}"
     except PackageNotFoundError:

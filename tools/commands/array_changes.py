@@ -9,6 +9,7 @@ from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Step
 from mdcluster.tools.commands.changes import ChangeRunner, done_text, new_proposal_id, request
 from mdcluster.tools.output import array_path
+lazy from mdcluster.control.arrays import SnapshotInfo
 
 
 def change_activation(runner: ChangeRunner, step: Step) -> None:
@@ -47,8 +48,6 @@ def split(runner: ChangeRunner) -> None:
         if runner.dry_run:
             runner.report_done(Verb.SPLIT, reply, text, text, array=array)
             return
-        from mdcluster.control.arrays import SnapshotInfo  # noqa: PLC0415
-
         pause_ms = from_json(SnapshotInfo, reply.data, "answer to split", strict=False).pause_ms
         text += f"; writes paused for {pause_ms} ms."
         runner.report_done(Verb.SPLIT, reply, text, array=array)

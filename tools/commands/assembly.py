@@ -24,6 +24,7 @@ from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.cli.options import CliMode
 from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id, started_text
 from mdcluster.tools.output import Output, array_path
+lazy from mdcluster.metadata.scan import MAX_DEVICES, read_member
 
 
 def assemble(runner: ChangeRunner) -> None:
@@ -60,8 +61,6 @@ def _rename_and_start(runner: ChangeRunner) -> None:
 
 def _array_to_rename(command: Command) -> str:
     """Return the UUID that `--uuid` and the listed devices agree on, or else the device's name."""
-    from mdcluster.metadata.scan import read_member  # noqa: PLC0415  slow to import
-
     found = {values.uuid(command.options["uuid"])} if command.has("uuid") else set()
     for path in command.daemon_paths:
         if (superblock := read_member(path, with_rings=False).superblock) is None:
@@ -239,8 +238,6 @@ def _line_matches(line: ArrayLine, array: ArraySummary) -> bool:
 
 
 def _members_matching(patterns: Iterable[str], array: ArraySummary) -> set[str]:
-    from mdcluster.metadata.scan import MAX_DEVICES, read_member  # noqa: PLC0415  slow to import
-
     found = set()
     for path in islice((path for pattern in patterns for path in iglob(pattern)), MAX_DEVICES):
         superblock = read_member(path, with_rings=False).superblock

@@ -12,6 +12,7 @@ from mdcluster.tools.cli.actions import ACTIONS, ACTIONS_BY_VERB
 from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.commands.changes import ChangeRunner, new_proposal_id
 from mdcluster.tools.output import array_path
+lazy from mdcluster.tools.render import dry_run
 
 
 def manage(runner: ChangeRunner) -> None:
@@ -93,8 +94,6 @@ def _change_members(runner: ChangeRunner, array: str) -> None:
         args = args._replace(proposal=new_proposal_id(), force=True)
         reply = runner.client.call(Verb.MANAGE, args, report)
     if runner.dry_run:
-        from mdcluster.tools.render import dry_run  # noqa: PLC0415
-
         text = "; ".join(message(step) for step in args.steps)
         actions = (
             dry_run.describe_member_action(

@@ -16,6 +16,20 @@ from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.layout import terminal_width, wrap
 from mdcluster.tools.output import Output, array_path
+lazy from mdcluster.config.settings import SETTINGS_FILE, load_settings
+lazy from mdcluster.control import mdstat_text
+lazy from mdcluster.control.status import WhyData
+lazy from mdcluster.core.timing import safety_proof_text, violations
+lazy from mdcluster.fence.build import describe_fencing
+lazy from mdcluster.fence.checks import metadata_of
+lazy from mdcluster.fence.hazards import host_hazards
+lazy from mdcluster.fence.stall import describe_stall, longest_stall_ms
+lazy from mdcluster.fence.watchdog.spared_wait import configured_spared_ms
+lazy from mdcluster.tools.render import detail as detail_printer
+lazy from mdcluster.tools.render import history as history_printer
+lazy from mdcluster.tools.render.cluster import cluster_text, why_text
+lazy from mdcluster.tools.render.health import health_problems
+lazy from mdcluster.tools.render.progress import ProgressDisplay, make_progress
 
 EXIT_TEST_ERROR = 4
 """Exit code of `--test` and `--doctor` when the query itself fails."""
@@ -26,8 +40,6 @@ EXIT_WAIT_ERROR = 2
 
 def detail(command: Command, client: Client, output: Output) -> int:
     """Run `--detail` on each array. As in mdadm, return the bitwise OR of their exit codes."""
-    from mdcluster.tools.render import detail as printer  # noqa: PLC0415
-
     code, found = 0, []
     typed = {s.device: s.typed_name for s in command.steps if s.typed_name.startswith("/dev/")}
     for name in _selected_arrays(command.steps, client, include_stopped=command.has("json")):
@@ -39,18 +51,18 @@ def detail(command: Command, client: Client, output: Output) -> int:
             continue
         found.append(array)
         if command.has("test"):
-            code |= printer.test_exit_code(array)
+            code |= detail_printer.test_exit_code(array)
         if command.has("json"):
             continue
         if command.has("export"):
-            output.print(printer.export_text(array))
+            output.print(detail_printer.export_text(array))
         elif command.brief:
             output.print(
-                printer.brief_text(array, command.verbosity > 0, command.has("no-devices"))
+                detail_printer.brief_text(array, command.verbosity > 0, command.has("no-devices"))
             )
         else:
             output.print(
-                printer.detail_text(array, typed.get(name, ""), terminal_width(output.out))
+                detail_printer.detail_text(array, typed.get(name, ""), terminal_width(output.out))
             )
     if command.has("json"):
         output.print_json({"arrays": found})
@@ -78,20 +90,15 @@ def _resolve_names(given: tuple[str, ...], client: Client) -> frozenset[str]:
 
 
 def mdstat(command: Command, client: Client, output: Output) -> int:
-    from mdcluster.control import mdstat_text as printer  # noqa: PLC0415
-
     data = client.query(Verb.MDSTAT, NoArgs(), MdstatData)
     if command.has("json"):
         output.print_json(data)
     else:
-        output.print(printer.mdstat(data.arrays))
+        output.print(mdstat_text.mdstat(data.arrays))
     return 0
 
 
 def cluster(command: Command, client: Client, output: Output) -> int:
-    from mdcluster.tools.render.cluster import cluster_text  # noqa: PLC0415
-    from mdcluster.tools.render.health import health_problems  # noqa: PLC0415
-
     status, end_s = queries.status(client), time.monotonic() + _FIRST_CHECKS_WAIT_S
     # A host's first checks usually pass within a second, and a test should not fail for them.
     while command.has("test") and time.monotonic() < end_s:
@@ -118,9 +125,6 @@ _CLUSTER_WIDE_CAUSES = ("writer", "refused", "lease", "md_hangs", "state_directo
 
 
 def why(command: Command, client: Client, output: Output) -> int:
-    from mdcluster.control.status import WhyData  # noqa: PLC0415
-    from mdcluster.tools.render.cluster import why_text  # noqa: PLC0415
-
     data = client.query(Verb.WHY, NoArgs(), WhyData)
     if command.named_devices:
         wanted = _resolve_names(command.named_devices, client)
@@ -156,8 +160,6 @@ def wait(command: Command, client: Client, output: Output) -> int:
 
 
 def _wait(name: str, client: Client, output: Output) -> WaitResult:
-    from mdcluster.tools.render.progress import ProgressDisplay, make_progress  # noqa: PLC0415
-
     progress: ProgressDisplay | None = None
 
     def show(reply: Reply) -> None:
@@ -190,14 +192,6 @@ def wait_clean(command: Command, client: Client, output: Output) -> int:
 
 def check_timing(command: Command, output: Output) -> int:
     """Print the rules that this node's timeouts must obey for safety. Return 1 if any is broken."""
-    from mdcluster.config.settings import SETTINGS_FILE, load_settings  # noqa: PLC0415
-    from mdcluster.core.timing import safety_proof_text, violations  # noqa: PLC0415
-    from mdcluster.fence.build import describe_fencing  # noqa: PLC0415
-    from mdcluster.fence.checks import metadata_of  # noqa: PLC0415
-    from mdcluster.fence.hazards import host_hazards  # noqa: PLC0415
-    from mdcluster.fence.stall import describe_stall, longest_stall_ms  # noqa: PLC0415
-    from mdcluster.fence.watchdog.spared_wait import configured_spared_ms  # noqa: PLC0415
-
     path = command.options.get("config", str(SETTINGS_FILE))
     settings = load_settings(path, required=command.has("config"))
     timing, fencing = settings.timing, list(describe_fencing(settings))
@@ -221,18 +215,16 @@ def check_timing(command: Command, output: Output) -> int:
 
 
 def history(command: Command, client: Client, output: Output) -> int:
-    from mdcluster.tools.render import history as printer  # noqa: PLC0415
-
-    found = printer.fetch(client)
+    found = history_printer.fetch(client)
     if command.named_devices:
-        found = printer.filter_by_arrays(found, command.named_devices)
+        found = history_printer.filter_by_arrays(found, command.named_devices)
         recorded = {word for entry in found.entries for word in (entry.array, entry.array_uuid)}
         if unseen := tuple(x for x in command.named_devices if not {x, x.lower()} & recorded):
             _resolve_names(unseen, client)  # Refuse a name that no array has or had.
     if command.has("json"):
         output.print_json(found)
     else:
-        output.print(printer.history_text(found))
+        output.print(history_printer.history_text(found))
     return 0
 
 

@@ -19,6 +19,9 @@ from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.commands import doctor
 from mdcluster.tools.output import Output
+lazy from mdcluster.config.clusterips import CLUSTER_FILE
+lazy from mdcluster.config.settings import SETTINGS_FILE
+lazy from mdcluster.daemon.checks.bundle import files_without_daemon
 
 FILES_PER_NODE = (
     *("host.txt", "clusterips", "settings.txt", "cluster.json", "arrays.jsonl", "history.jsonl"),
@@ -79,10 +82,6 @@ def _folder_name(node: str) -> str:
 
 
 def _local_files(folder: str) -> Iterator[tuple[str, str]]:
-    from mdcluster.config.clusterips import CLUSTER_FILE  # noqa: PLC0415
-    from mdcluster.config.settings import SETTINGS_FILE  # noqa: PLC0415
-    from mdcluster.daemon.checks.bundle import files_without_daemon  # noqa: PLC0415
-
     for name, lines in files_without_daemon(Path(SETTINGS_FILE), Path(CLUSTER_FILE)):
         yield f"{folder}/{name}", "".join(f"{line}\n" for line in lines)
 

@@ -3,8 +3,6 @@
 `rich.live.Live` redraws every line each time, which is noticeable on a slow connection.
 """
 
-from __future__ import annotations
-
 import os
 import termios
 from collections.abc import Sequence

@@ -12,6 +12,7 @@ import time
 from collections import deque
 from contextlib import suppress
 from typing import Any, Final, NoReturn
+lazy import json
 
 from mdcluster.control.arrays import MdstatArray, MdstatData, SyncInfo, WaitInfo
 from mdcluster.control.client import Client
@@ -112,8 +113,6 @@ class _Watch:
         return f"{snapshot_text(self._state())}\n"
 
     def json_line(self) -> str:
-        import json  # noqa: PLC0415
-
         state = self._state()
         document = {
             "time": format_utc(state.now_s),

@@ -18,6 +18,8 @@ from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.mdadm.examine_other import examine_with_mdadm, has_raid_metadata
 from mdcluster.tools.output import Output, array_link
 from mdcluster.tools.render.detail import quoted
+lazy from mdcluster.host.mdadmconf import device_patterns
+lazy from mdcluster.tools.inspection.forks import find_forks
 
 
 class ExaminedMember(NamedTuple):
@@ -68,8 +70,6 @@ def _fork_errors(members: list[scan.ScannedDevice]) -> dict[str, tuple[errors.Me
     """Return an error, by device path, for each array whose members have diverged (forked)."""
     if sum(m.superblock is not None and m.superblock.has_guard_bit for m in members) < 2:
         return {}
-    from mdcluster.tools.inspection.forks import find_forks  # noqa: PLC0415 - slow to import
-
     return {fork.location.path: (fork,) for fork in find_forks(members)}
 
 
@@ -111,8 +111,6 @@ def _skip_silently(device: scan.ScannedDevice, command: Command) -> bool:
 
 def _all_devices(config: str | None) -> list[str]:
     """List the devices to scan, with each DEVICE glob in reverse order (mdadm's conf_get_devs)."""
-    from mdcluster.host.mdadmconf import device_patterns  # noqa: PLC0415
-
     words = device_patterns(config) or ["partitions"]
     paths: list[str] = []
     for word in words:

@@ -5,12 +5,12 @@ array of that name. A command that writes is never passed on if a device may bel
 meaning that the device has the guard bit, a cluster area or a nonce, or is unreadable.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
+lazy import subprocess
+lazy from glob import iglob
 
 from mdcluster.errors import MdclusterError
 from mdcluster.tools.cli import values
@@ -20,9 +20,12 @@ from mdcluster.tools.cli.options import CliMode, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.output import Output
-
-if TYPE_CHECKING:
-    from mdcluster.host.mdadmconf import ArrayLine
+lazy from mdcluster.control.client import Client, socket_path
+lazy from mdcluster.host.mdadmconf import ArrayLine, ConfError, read_arrays
+lazy from mdcluster.members.discovery.device_scan import scan_device
+lazy from mdcluster.metadata.errors import UnsupportedError
+lazy from mdcluster.metadata.scan import read_member
+lazy from mdcluster.tools import queries
 
 MDADM_ENV: Final = "MDCADM_MDADM"
 """Environment variable that overrides the mdadm executable, for tests or if it is not in PATH."""
@@ -67,8 +70,6 @@ def pass_to_mdadm(command: Command, words: list[str], output: Output) -> int:
 
 
 def _run_steps_with_mdadm(command: Command, theirs: list[Step], output: Output) -> int:
-    import subprocess  # noqa: PLC0415
-
     code = 0
     program, env = real_mdadm()
     for part in command.with_steps(theirs).split_by_action():
@@ -116,9 +117,6 @@ def _steps_for_mdadm(command: Command) -> list[Step]:
 
 
 def _has_unsupported_metadata(path: str) -> bool:
-    from mdcluster.metadata.errors import UnsupportedError  # noqa: PLC0415
-    from mdcluster.metadata.scan import read_member  # noqa: PLC0415
-
     if _is_cluster_array(_kernel_name(path)):
         return False  # Reading a cluster array could block while its writes are suspended.
     device = read_member(path, with_rings=False)
@@ -187,8 +185,6 @@ def _starts_local_array(command: Command) -> bool:
 
 def _is_local_in_config(command: Command, known: frozenset[str]) -> bool:
     """Return whether mdadm.conf describes `command.array` as an array outside the cluster."""
-    from mdcluster.host.mdadmconf import ConfError, read_arrays  # noqa: PLC0415
-
     try:
         lines = read_arrays(command.options.get("config"))
     except ConfError as error:
@@ -198,8 +194,6 @@ def _is_local_in_config(command: Command, known: frozenset[str]) -> bool:
 
 
 def _line_matches_cluster(line: ArrayLine, known: frozenset[str]) -> bool:
-    from glob import iglob  # noqa: PLC0415
-
     if line.uuid or line.name:
         return _names_cluster_array(line.uuid or values.without_host(line.name), known)
     return any(why_may_be_clustered(path) for pattern in line.devices for path in iglob(pattern))
@@ -318,9 +312,6 @@ def expand_short_names(command: Command) -> None:
 
 def _cluster_array_names(command: Command) -> frozenset[str] | None:
     """Return the names and UUIDs of the cluster's arrays, or None if the daemon is unreachable."""
-    from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
-    from mdcluster.tools import queries  # noqa: PLC0415
-
     try:
         with Client(socket_path(command.options.get("socket"))) as client:
             arrays = queries.arrays(client)
@@ -364,8 +355,6 @@ def _refuse_cluster_devices(paths: Iterable[str]) -> None:
 
 def why_may_be_clustered(path: str) -> str | None:
     """Return why the device may belong to a cluster, or None if it does not or is missing."""
-    from mdcluster.members.discovery.device_scan import scan_device  # noqa: PLC0415
-
     if not os.path.exists(path):
         return None
     seen = scan_device(path, probe=False)

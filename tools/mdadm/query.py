@@ -5,13 +5,11 @@ also asks about cluster members, because the local kernel cannot know whether ot
 The output follows mdadm 4.2, Query.c and super1.c (examine_badblocks_super1).
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from mdcluster.errors import MdclusterError
 from mdcluster.formatting import human_size_brief, printable
@@ -26,9 +24,9 @@ from mdcluster.tools.cli.grammar import verb_suggestion
 from mdcluster.tools.cli.values import array_name
 from mdcluster.tools.mdadm.examine import examine_member
 from mdcluster.tools.output import Output
-
-if TYPE_CHECKING:
-    from mdcluster.control.arrays import ArrayDetail
+lazy from mdcluster.control.arrays import ArrayDetail, ArrayStateName, MemberStateName
+lazy from mdcluster.control.client import Client, socket_path
+lazy from mdcluster.tools import queries
 
 _SYSFS: Final = Path("/sys/dev/block")
 
@@ -62,8 +60,6 @@ def query(command: Command, output: Output) -> int:
 def _query_cluster_array(
     word: str, command: Command
 ) -> tuple[dict[str, object] | None, str] | None:
-    from mdcluster.control.arrays import ArrayStateName, MemberStateName  # noqa: PLC0415
-
     try:
         array = _detail(array_name(word), command)
     except MdclusterError:
@@ -84,9 +80,6 @@ def _query_cluster_array(
 
 
 def _detail(name: str, command: Command) -> ArrayDetail:
-    from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
-    from mdcluster.tools import queries  # noqa: PLC0415
-
     with Client(socket_path(command.options.get("socket"))) as client:
         return queries.detail(client, name)
 

@@ -25,6 +25,7 @@ from mdcluster.formatting import format_local, human_size, plural, printable, sh
 from mdcluster.tools.layout import message_lines, wrap
 from mdcluster.tools.output import array_link, array_path, duration
 from mdcluster.tools.render.health import EXIT_CODES, describe_wait
+lazy from mdcluster.tools.render.advice import in_order_of_action
 
 _SYNC_LABELS: Final = {
     SyncKindName.RESYNC: ("resyncing", "Resync"),
@@ -280,8 +281,6 @@ def _failure_rows(array: ArrayDetail, width: int) -> Iterator[str]:
 def _problem_rows(array: ArrayDetail, width: int) -> Iterator[str]:
     indent = " " * len(_row("", ""))
     if array.problems:
-        from mdcluster.tools.render.advice import in_order_of_action  # noqa: PLC0415  slow to load
-
         yield _row("Health", array.health)
         has_writer = all(problem.cause != "writer" for problem in array.problems)
         for problem in in_order_of_action(array.problems, has_writer=has_writer):

@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 from mdcluster.control.arrays import Health, WaitInfo
-from mdcluster.control.status import ClusterStatus
+lazy from mdcluster.control.status import ClusterStatus
+lazy from mdcluster.tools.render.advice import in_order_of_action
 
 EXIT_DEGRADED = 1
 EXIT_UNUSABLE = 2
@@ -11,8 +12,6 @@ EXIT_CODES = {Health.HEALTHY: 0, Health.DEGRADED: EXIT_DEGRADED, Health.BLOCKED:
 
 
 def health_problems(status: ClusterStatus) -> Iterator[tuple[int, str]]:
-    from mdcluster.tools.render.advice import in_order_of_action  # noqa: PLC0415  slow to load
-
     if status.health is not None:
         problems = in_order_of_action(status.problems, has_writer=bool(status.writer))
         yield from ((EXIT_CODES[status.health], describe_wait(wait)) for wait in problems)

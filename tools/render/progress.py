@@ -1,19 +1,16 @@
 """Sync progress for `--wait`: a bar on a terminal, or plain lines in a pipe."""
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
+
+lazy from rich.console import Console
+lazy from rich.progress import BarColumn, Progress, TaskID, TextColumn
+lazy from rich.progress import Progress as RichProgress
 
 from mdcluster.control.arrays import SyncInfo
 from mdcluster.control.mdstat_text import sync_line
 from mdcluster.core.model.labels import sync_label
 from mdcluster.tools.output import Output
-
-if TYPE_CHECKING:
-    from rich.progress import Progress as RichProgress
-    from rich.progress import TaskID
-
 
 REFRESH_HZ = 2
 """Redraws per second. The rate is low because rich resends the bar even if it has not changed."""
@@ -56,9 +53,6 @@ class BarProgress:
     """A progress bar, drawn on stderr to keep stdout free for the command's output."""
 
     def __init__(self, device: str) -> None:
-        from rich.console import Console  # noqa: PLC0415  slow to import
-        from rich.progress import BarColumn, Progress, TextColumn  # noqa: PLC0415
-
         self._device = device
         self._bar: RichProgress = Progress(
             TextColumn("{task.description}"),

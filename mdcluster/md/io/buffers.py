@@ -69,7 +69,7 @@ class _PooledBuffer:
 
 @cache
 def _pooled_buffer_type(size_log2: int) -> Any:
-    """Mix `_PooledBuffer` into a ctypes array, as memoryview rejects plain classes before 3.12."""
+    """Mix `_PooledBuffer` into a ctypes array, which exports its memory without Python code."""
     free_list: list[mmap.mmap] = []
     _free_lists.append(free_list)
     free_list_max = min(_FREE_BUFFERS_MAX, _FREE_MAX_BYTES >> size_log2)

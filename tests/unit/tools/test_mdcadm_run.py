@@ -653,7 +653,8 @@ IMPORT_CHECK_SCRIPT = """
 import sys
 from mdcluster.tools.mdcadm import main
 code = main(sys.argv[1:])
-bad = {"zmq", "msgpack", "asyncio", "rich", "blinker", "tenacity", "dataclasses"} & set(sys.modules)
+bad = {"zmq", "msgpack", "asyncio", "rich", "blinker", "tenacity", "dataclasses", "inspect"}
+bad &= set(sys.modules)
 sys.exit(f"imported: {sorted(bad)}" if bad else code)
 """
 

@@ -44,7 +44,10 @@ def image(tmp_path):
 
 async def opened(image, before_write=lambda *_: None, *, read_only=False):
     settings = IoSettings(600_000, TimedOutWrites(), None, lambda: True, before_write)
-    return await MemberIo.open(str(image), settings, read_only=read_only)
+    member = await MemberIo.open(str(image), settings, read_only=read_only)
+    while member._queue._thread_count:  # noqa: ASYNC110 - that thread would take single requests
+        await asyncio.sleep(0.001)
+    return member
 
 
 async def errnos_of(requests):
