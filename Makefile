@@ -176,7 +176,7 @@ lint: $(READY) ## formatting, linter, strict types, layers
 	@rm -rf $(VENV)/typed && mkdir -p $(VENV)/typed/mdcluster
 	@ln -sr mdcluster/* daemon tools $(VENV)/typed/mdcluster/
 	$(BIN)/mypy
-	cd $(VENV)/typed && ../bin/lint-imports --config $(CURDIR)/setup.cfg --no-cache
+	cd $(VENV)/typed && ../bin/lint-imports --no-cache $(CURDIR)/setup.cfg
 
 unit: extended-tools $(READY) ## pure functions, codecs, formats, drivers
 	$(UNIT) -m 'not soak'

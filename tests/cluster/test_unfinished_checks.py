@@ -5,9 +5,8 @@ from unittest.mock import patch
 
 import pytest
 
-from mdcluster.tools.commands import check_run
+from mdcluster.tools.commands import check_run, reports
 from mdcluster.tools.mdcadm import main
-from mdcluster.tools.render import progress
 from tests.cluster.support.images import superblock
 from tests.cluster.support.traced import TracedCluster
 from tests.unit.tools import schemas
@@ -40,8 +39,8 @@ class Host:
             self.run(line)
             return make_progress(*args)
 
-        make_progress = progress.make_progress
-        with patch.object(progress, "make_progress", interfere):
+        make_progress = reports.make_progress
+        with patch.object(reports, "make_progress", interfere):
             return self.run("--wait r", code)
 
 

@@ -13,9 +13,9 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from mdcluster.md.io import aio
+from mdcluster.md.io import aio, threads
 from mdcluster.md.io.counters import IoCounters
-from mdcluster.md.io.threads import completions_of, spawn
+from mdcluster.md.io.threads import completions_of
 
 THREADS_MAX: Final = 4
 _SPAWN_RETRY_S: Final = 0.05
@@ -159,7 +159,7 @@ class IoQueue:
             self._thread_starting = True
             self._thread_count += 1
         try:
-            spawn(self._serve_requests)
+            threads.spawn(self._serve_requests)
         except RuntimeError:  # The host is out of threads. Retry rather than fail the member.
             with self._lock:
                 self._thread_starting = False

@@ -571,7 +571,7 @@ def test_examine_needs_no_daemon(run: Run, tmp_path: Path) -> None:
 
 
 def test_check_timing_prints_the_proof(run, tmp_path, monkeypatch):
-    monkeypatch.setattr("mdcluster.config.settings.SETTINGS_FILE", tmp_path / "toml")
+    monkeypatch.setattr("mdcluster.tools.commands.reports.SETTINGS_FILE", tmp_path / "toml")
     assert run("--check-timing")[1].startswith("The timings are safe. These are the defaults,")
     (tmp_path / "toml").touch()
     code, out, err = run("--check-timing")
@@ -745,7 +745,7 @@ def test_a_report_without_a_daemon(run, tmp_path, monkeypatch):
         f"[paths]\nstate_dir = '{tmp_path}'\n"
         "[fence.agent]\ncommand = '/bin/true'\noptions.password = 'swordfish'\n"
     )
-    monkeypatch.setattr("mdcluster.config.settings.SETTINGS_FILE", tmp_path / "toml")
+    monkeypatch.setattr("mdcluster.tools.commands.support_bundle.SETTINGS_FILE", tmp_path / "toml")
     monkeypatch.setattr(
         "mdcluster.daemon.checks.bundle._run", lambda command: ["it said swordfish"]
     )
