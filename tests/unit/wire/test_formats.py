@@ -21,7 +21,7 @@ PROTOCOLS = {
     7: "fcacf8d5ac44",
     8: "b94a0e64cf39",
     9: "17a66ed8b6ae",
-    10: "f54a6ee0b33e",
+    10: "3b7d5b0a8eb1",
 }
 JOURNALS = {
     2: "8eea1d36b1cd",
@@ -32,7 +32,7 @@ JOURNALS = {
     7: "4ff5e2c809ff",
     8: "2a94152ae97b",
     9: "1562635ec783",
-    10: "85a1324e3611",
+    10: "04516edd5407",
 }
 """The fingerprint of the classes at each feature level. A released level must never change."""
 
