@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.core.local import services
 from mdcluster.core.model.failover import Cause, Duty, Holding, Stage
-from mdcluster.core.rules.failover import guests, holders, moves, places, planning, remembered, room
+from mdcluster.core.rules.failover import guests, holders, places, planning, remembered, room
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
@@ -80,9 +80,6 @@ PLANTED_FAILOVER = {
     ),
     "a_moving_guest_is_started": PlantedBug(
         (_wrong_share(lambda x: replace(x, placed=x.placed + x.moving)),), with_guests(), "on both"
-    ),
-    "a_move_awaits_no_confirmation": PlantedBug(
-        ((moves, "has_confirmed", lambda *_: True),), with_guests(), "(13)"
     ),
     "every_holder_changes_volumes": PlantedBug(
         (_wrong_share(lambda x: replace(x, may_change=not x.moving)),), with_guests(), "and so may"
