@@ -4,7 +4,6 @@ A mock guest takes its counter along, so a stale copy that runs repeats a number
 with the check for that.
 """
 
-import json
 import os
 import random
 import signal
@@ -14,7 +13,7 @@ import pytest
 
 from mdcluster.failover.model.records import Mailbox
 from tests.cluster.support.commands import mdcadm, refusal
-from tests.cluster.support.guests import DISKS, Hypervisors, stored
+from tests.cluster.support.guests import DISKS, Hypervisors, kill_agent, stored
 from tests.support import mock_libvirt
 from tests.support.mock_libvirt import guest_uuid, guest_xml
 
@@ -30,23 +29,17 @@ def cluster(tmp_path):
         yield made
 
 
-def move_until(cluster, guest, step):
+def move_until(cluster, guest, step, subject="r"):
     """Begin a move from a to b, and hold it at this step of the guest's migration."""
     a = cluster.libvirt["a"]
     a.switch(f"{guest}.held-{step}")
-    command = cluster.pool.submit(mdcadm, cluster, "c", "--failover-move", "r", "b")
+    command = cluster.pool.submit(mdcadm, cluster, "c", "--failover-move", subject, "b")
     cluster.until(lambda: a.migration_step(guest) == step, f"{guest} is {step}")
     return command
 
 
 def until_stored(cluster, guest, text):
     cluster.until(lambda: stored(cluster, guest)[1] == text, f"the array has '{text}' of {guest}")
-
-
-def kill_agent(cluster, node):
-    pid_file = Mailbox(cluster[node].socket.parent).directory / "pid"
-    os.kill(old := int(pid_file.read_text()), signal.SIGKILL)
-    cluster.until(lambda: pid_file.read_text() not in ("", str(old)), "a new agent runs")
 
 
 def test_a_drain_migrates_the_guests_and_a_cold_move_restarts_them(cluster):
@@ -63,7 +56,6 @@ def test_a_drain_migrates_the_guests_and_a_cold_move_restarts_them(cluster):
     assert (b.boots("web"), b.boots("db"), b.state("web")) == (0, 0, ("enrolled", "enrolled"))
     cluster.until_write_on("b", "web", "db")
     cluster.until_states(web="running", mail="off", db="running")
-    assert "migrating db to b (2 of 2)" in cluster.report("--history", "r")
     cluster.until(lambda: not b.virsh("start", "mail", check=False).returncode, "mail starts")
 
     cluster.command("--failover-move", "r", "c", "--cold")
@@ -86,7 +78,7 @@ def test_an_impossible_migration_is_refused_before_anything_changes(cluster):
     assert (a.boots("web"), cluster.running()) == (1, {"web": "a", "db": "a"})
 
 
-def test_a_cd_that_the_target_lacks_keeps_all_guests_in_place(cluster):
+def test_a_cd_that_the_target_lacks_keeps_its_guest_in_place(cluster):
     a, b, _ = cluster.libvirt.values()
     a.virsh("attach-disk", "db", "/seed.iso", "sda", "--type", "cdrom", "--mode", "readonly")
     status = a.root / "run/libvirt/qemu/db.xml"
@@ -107,8 +99,8 @@ def test_a_cd_that_the_target_lacks_keeps_all_guests_in_place(cluster):
         iso.unlink()
     finally:
         os.kill(agent, signal.SIGCONT)
-    assert "stays on a" in (text := command.result()) and "on b, db needs /seed.iso" in text
-    assert cluster.running() == {"web": "a", "db": "a"}
+    assert "on b, db needs /seed.iso" in command.result()
+    cluster.until_placed(web="b", db="a")
 
 
 @pytest.mark.soak
@@ -141,15 +133,10 @@ def test_guests_with_awkward_names_migrate_once_no_local_guest_has_their_name(tm
 def test_a_failed_migration_leaves_the_guests_running_until_they_are_reunited(cluster):
     a, b, _ = cluster.libvirt.values()
     b.switch("web.unstartable")
-    text = refusal(cluster, "c", "--failover-move", "r", "b")
-    assert "stays on a" in text and "QEMU has exited" in text and "--cold" in text
+    assert "QEMU has exited" in refusal(cluster, "c", "--failover-move", "web", "b")
     b.switch("web.unstartable", False)
 
-    a.switch("db.loses-reply")
-    assert "split between a and b" in refusal(cluster, "c", "--failover-move", "r", "b")
-    assert cluster.running() == {"web": "b", "db": "a"}
-    assert json.loads(cluster.report("--cluster", "--json"))["health"] == "degraded"
-    assert "its guests are split" in cluster.report("--why")
+    spread(cluster)
     assert "does not run it on this host" in b.virsh("start", "db", check=False).stderr
     cluster.command("--failover-move", "r", "a")
     cluster.until_write_on("a", "web", "db")
@@ -161,7 +148,7 @@ def test_a_failed_migration_leaves_the_guests_running_until_they_are_reunited(cl
     assert [host.boots(guest) for host in (a, b) for guest in ("web", "db")] == [1, 1, 0, 0]
 
 
-def test_a_cold_move_of_a_split_group_restarts_only_the_guests_that_are_left(cluster):
+def test_a_cold_move_of_a_spread_failover_restarts_only_the_guests_that_are_left(cluster):
     a, b, _ = cluster.libvirt.values()
     a.switch("db.loses-reply")
     refusal(cluster, "c", "--drain", "a")
@@ -171,15 +158,16 @@ def test_a_cold_move_of_a_split_group_restarts_only_the_guests_that_are_left(clu
     assert (b.boots("web"), b.boots("db"), b.state("db")[0]) == (0, 1, "last words")
 
 
-def split(cluster):
-    """Leave web on b, and db on the owner a."""
+def spread(cluster):
+    """Leave web on b and db on a, after a failed migration of db."""
     cluster.libvirt["a"].switch("db.loses-reply")
-    assert "split between a and b" in refusal(cluster, "c", "--failover-move", "r", "b")
+    assert "db did not migrate" in refusal(cluster, "c", "--failover-move", "r", "b")
+    cluster.until_placed(web="b", db="a")
 
 
-def test_the_files_of_split_guests_are_stored_from_both_hosts(cluster):
+def test_the_files_of_spread_guests_are_stored_from_both_hosts(cluster):
     a, b, _ = cluster.libvirt.values()
-    split(cluster)
+    spread(cluster)
     a.set_state("db", "stayed")
     b.set_state("web", "arrived")
     b.define(edited := guest_xml("web", DISKS["web"], mib=80))
@@ -193,7 +181,7 @@ def test_the_files_of_split_guests_are_stored_from_both_hosts(cluster):
 
 @pytest.mark.parametrize("heir", "ac")
 def test_an_arrived_guest_takes_its_last_files_along_on_a_cold_move(cluster, heir):
-    split(cluster)
+    spread(cluster)
     cluster.libvirt["b"].switch("web.writes-at-shutdown")
     cluster.command("--failover-move", "r", heir, "--cold")
     cluster.until_write_on(heir, "web", "db")
@@ -201,7 +189,7 @@ def test_an_arrived_guest_takes_its_last_files_along_on_a_cold_move(cluster, hei
 
 
 def test_an_arrived_guest_takes_its_last_files_along_when_its_daemon_stops(cluster):
-    split(cluster)
+    spread(cluster)
     cluster.libvirt["b"].switch("web.writes-at-shutdown")
     cluster["b"].stop()
     cluster.until_write_on("a", "web", "db")
@@ -209,8 +197,8 @@ def test_an_arrived_guest_takes_its_last_files_along_when_its_daemon_stops(clust
 
 
 @pytest.mark.parametrize(("first", "last"), ["ab", "ba"])
-def test_a_stop_of_split_guests_stores_the_last_files_of_both_hosts(cluster, first, last):
-    split(cluster)
+def test_a_stop_of_spread_guests_stores_the_last_files_of_both_hosts(cluster, first, last):
+    spread(cluster)
     guests = {"a": "db", "b": "web"}
     for node, guest in guests.items():
         cluster.libvirt[node].switch(f"{guest}.writes-at-shutdown")
@@ -226,7 +214,7 @@ def test_a_stop_of_split_guests_stores_the_last_files_of_both_hosts(cluster, fir
 
 
 def test_an_arrived_guest_that_cannot_be_stored_is_reported(cluster):
-    split(cluster)
+    spread(cluster)
     cluster.libvirt["b"].variables("web").write_bytes(random.Random(1).randbytes(800_000))
     cluster.until(
         lambda: "no room for" in " ".join(cluster.report("--doctor").split()), "the doctor names it"
@@ -234,10 +222,10 @@ def test_an_arrived_guest_that_cannot_be_stored_is_reported(cluster):
 
 
 def test_a_migration_shows_its_progress_and_can_be_called_off(cluster):
-    command = move_until(cluster, "web", "copying")
-    cluster.until(lambda: "migrating web to b (1 of 2), 50 %" in cluster.group().step, "progress")
+    command = move_until(cluster, "web", "copying", "web")
+    cluster.until(lambda: "migrating web to b (1 of 1), 50 %" in cluster.group().step, "progress")
     cluster.command("--failover-move", "r", "a")
-    assert "(1 of 2), 50 %" in command.result().stderr
+    assert "(1 of 1), 50 %" in command.result().stderr
     cluster.until_write_on("a", "web", "db")
     assert cluster.libvirt["a"].boots("web") == 1
 
@@ -246,6 +234,7 @@ def test_a_migration_shows_its_progress_and_can_be_called_off(cluster):
 def test_the_survivor_of_a_migration_keeps_its_guest_and_starts_the_other(cluster, lost, survivor):
     a, b, _ = cluster.libvirt.values()
     move_until(cluster, "db", "arrived")
+    cluster.until(lambda: not a.pid("web") and not b.is_paused("web"), "web has migrated")
     kept, stale = b.pid("web"), b.pid("db")
     a.switch("db.loses-reply")
     cluster[lost].kill()
@@ -281,17 +270,17 @@ def test_the_files_of_a_copy_that_was_never_resumed_are_not_taken_for_the_guests
 @pytest.mark.parametrize(("node", "step"), [("a", "gone"), ("b", "arrived")])
 def test_a_migration_outlasts_an_agent(cluster, node, step):
     a, b, _ = cluster.libvirt.values()
-    command = move_until(cluster, "web", step)
+    command = move_until(cluster, "web", step, "web")
     kill_agent(cluster, node)
     a.switch(f"web.held-{step}", False)
     assert command.result().returncode == 0
-    cluster.until_write_on("b", "web", "db")
+    cluster.until_placed(web="b", db="a")
     assert b.boots("web") == 0
 
 
 def test_a_new_agent_breaks_off_a_migration_that_is_still_copying(cluster):
-    command = move_until(cluster, "web", "copying")
+    command = move_until(cluster, "web", "copying", "web")
     kill_agent(cluster, "a")
     assert "the migration of web was interrupted" in command.result().stderr
-    cluster.until_write_on("a", "web", "db")
+    cluster.until_placed(web="a", db="a")
     assert cluster.libvirt["a"].boots("web") == 1

@@ -167,9 +167,11 @@ def test_a_guest_without_room_on_the_array_starts_on_no_other_host(cluster):
     cluster.protect("web", "db")
     a.variables("web").write_text(variables := random.Random(1).randbytes(480_000).hex())
     until_forecast_names(cluster, "no room for the definition of web")
-    cluster.command("--failover-move", "r", "b", "--cold", "--force")
+    cluster["a"].kill()
     cluster.until_write_on("b", "db")
     assert not b.variables("web").exists()
+    cluster["a"].start()
+    cluster.writer()
     cluster.command("--failover-move", "r", "a", "--cold", "--force")
     cluster.until_write_on("a", "web", "db")
     assert a.variables("web").read_text() == variables

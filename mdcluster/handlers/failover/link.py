@@ -21,7 +21,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
 from mdcluster.core.rules.forecast.facts import Difference
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests.reactions import statuses_of
+from mdcluster.failover.guests.reactions import facts_of, statuses_of
 from mdcluster.failover.model import questions
 from mdcluster.failover.model.differences import difference
 from mdcluster.failover.model.guests import MoveCheck, MoveOutlook, PowerRequest
@@ -366,6 +366,8 @@ class AgentLink:
         status = replace(status, guests=statuses_of(run), pool=self._pools.names(run))
         status = replace(status, definitions=self._sets.definitions(failover))
         status = replace(status, turn=run.duty.turn, duty_error=clipped(run.duty.error))
+        if status.pool is not None and (job := self._jobs.get(failover)):
+            status = replace(status, facts=facts_of(run, job.assignment))
         if run.state is ServiceState.UP and run.duty.step:
             status = replace(status, step=clipped(run.duty.step))
         return replace(status, revision=run.job.revision, change_error=run.change_error)

@@ -1,5 +1,8 @@
 """A cluster with keys, in which every node has a mock of libvirt, and the array r is for guests."""
 
+import os
+import signal
+
 from mdcluster.failover.guests.blobs import Blobs
 from mdcluster.failover.guests.bundles import decode, expanded
 from mdcluster.failover.model.records import Mailbox
@@ -37,6 +40,12 @@ def stored(cluster, guest):
             bundle = decode(Blobs(mailbox.directory).get(digest), uuid)
             return bundle.xml, bundle.variables and expanded(bundle.variables).decode()
     return None, None
+
+
+def kill_agent(cluster, node):
+    pid_file = Mailbox(cluster[node].socket.parent).directory / "pid"
+    os.kill(old := int(pid_file.read_text()), signal.SIGKILL)
+    cluster.until(lambda: pid_file.read_text() not in ("", str(old)), "a new agent runs")
 
 
 class Hypervisors(Cluster):
@@ -98,3 +107,16 @@ class Hypervisors(Cluster):
             return is_placed and is_recorded and all(x and x[-1][1] == node for x in news)
 
         self.until(have_written, f"{guests} write on {node}")
+
+    def until_placed(self, **nodes):
+        """Wait until just these guests run, each on its node, and each has written again."""
+        before = {x: len(mock_libvirt.writes(self.logs_dir, x)) for x in nodes}
+
+        def have_written():
+            news = {x: mock_libvirt.writes(self.logs_dir, x)[count:] for x, count in before.items()}
+            writers = {guest: found[-1][1] for guest, found in news.items() if found}
+            group = self.group()
+            recorded = {x.name: x.node for x in group.guests if x.state == "running"}
+            return not group.migration and self.running() == writers == recorded == nodes
+
+        self.until(have_written, f"the guests write on {nodes}")
