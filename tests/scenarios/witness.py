@@ -57,11 +57,11 @@ class WitnessCommands:
         self.world.witness.read_only_for = names
 
     def do_checks(self, name, *findings):
-        """`checks b [no-journal] [no-driver] [failing=r0] [unfenceable=a]` sets the results."""
+        """`checks b [no-journal] [no-driver] [failing=r0] [unfenceable=a] [cramped=r0]`"""
         named = dict(one.split("=") for one in findings if "=" in one)
-        failing, unfenceable = (tuple(named.get(x, "").split()) for x in ("failing", "unfenceable"))
+        lists = (tuple(named.get(x, "").split()) for x in ("failing", "unfenceable", "cramped"))
         can_store, can_start = (x not in findings for x in ("no-journal", "no-driver"))
-        self._live(name).event(SelfChecked(Checks(can_store, can_start, failing, unfenceable)))
+        self._live(name).event(SelfChecked(Checks(can_store, can_start, *lists)))
 
     def do_carrier(self, state, *names):
         """`carrier off a b` tells these daemons about their links. It cuts no connection."""

@@ -9,6 +9,7 @@ from mdcluster.core.liveness.write_grace import WriteGrace
 from mdcluster.core.local.services import LocalServices
 from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.quorum.election import Election
+from mdcluster.core.rules import standing
 from mdcluster.core.rules.failover import fitness
 from mdcluster.core.ties import tie_break
 from mdcluster.core.ties.storage_survey import StorageSurvey
@@ -107,6 +108,14 @@ BUGS = {
         "may_try_to_win",
         lambda _, __, x: x.can_store,
         "tie-journal-trial",
+    ),
+    "guests_do_not_count": (standing, "loads", lambda *_: {}, "tie-guests"),
+    "backers_do_not_count": (tie_break, "backers", lambda *_: frozenset(), "tie-guests-four-nodes"),
+    "lack_of_memory_is_ignored": (
+        LocalServices,
+        "on_checked",
+        lambda *_: None,
+        "tie-guests-memory",
     ),
     "useless_writer_yields_only_once": (tie_break, "USELESS_YIELDS_MAX", 1, "tie-yields-again"),
     "rivals_keep_their_leases": (
