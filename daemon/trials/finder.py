@@ -120,6 +120,7 @@ class FactFinder:
             on_cable=host.cabling.on_cable,
             differences=self._differences.result or (),
             has_programs=bool(self._live.settings.failover.start_program),
+            memory_mib=self._link.memory_mib,
         )
 
     async def after_reload(self, situation: Situation) -> Situation:

@@ -400,6 +400,10 @@ class AgentLink:
     def unfit(self) -> tuple[model.Unfitness, ...]:
         return self._observed.unfit if self._observed else ()
 
+    @property
+    def memory_mib(self) -> int:
+        return self._memory.mib
+
     async def start_problems(self) -> tuple[model.Unfitness, ...]:
         """Return the problems that would make a start on this host fail, for each failover that may
         come here. The agent's check and the guests' check each give at most one for a failover."""
