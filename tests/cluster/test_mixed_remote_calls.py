@@ -21,10 +21,19 @@ def test_guests_are_checked_copied_and_migrated_between_the_releases(tmp_path, o
     """The guests begin on a, and c gets the commands."""
     old = released.install(tmp_path / "old", released.PREVIOUS)
     with MixedHypervisors(tmp_path) as cluster:
-        for node in old_nodes:
-            cluster[node].python = old
+        for daemon in cluster.daemons.values():
+            daemon.python = old
         cluster.start_all()
-        cluster.protect("web", "db")
+        cluster.protect("web", "db")  # A mixed cluster refuses a new list of guests.
+        for node in sorted(cluster.daemons.keys() - set(old_nodes)):
+            cluster[node].stop()
+            cluster[node].python = CURRENT_PYTHON
+            cluster[node].start()
+            cluster.writer()
+        cluster.until(lambda: mdcadm(cluster, "c", "--cluster", "--test").returncode == 0, "health")
+        if "a" not in old_nodes:  # Its restart has moved the guests.
+            cluster.command("--failover-move", "r", "a")
+        cluster.until_write_on("a", "web", "db")
         cluster.libvirt["a"].virsh("suspend", "db")
         assert "the guest db is paused" in refusal(cluster, "c", "--failover-move", "r", "b")
         cluster.libvirt["a"].virsh("resume", "db")
