@@ -11,11 +11,11 @@ from pathlib import Path
 
 from tests.cluster.support.harness import WaitTimeoutError
 from tests.timings import stretch_if_busy
-from tests.walk.pool import checks, faults, work
+from tests.walk.pool import checks, faults, moves, work
 from tests.walk.pool.rig import Rig
 from tests.walk.report import Report, Violation
 
-STEPS = work.STEPS | faults.STEPS
+STEPS = work.STEPS | moves.STEPS | faults.STEPS
 
 
 def arguments():

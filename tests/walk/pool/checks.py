@@ -1,5 +1,7 @@
 """Compares the guests' own logs, the hosts' files and the cluster's reports with the model."""
 
+from contextlib import suppress
+
 from tests.support.mock_libvirt import disk_log
 from tests.walk.pool import stored
 from tests.walk.pool.model import chains, domain_of
@@ -60,43 +62,72 @@ def _check_write(model, guest, record):
     model.acknowledged |= dict.fromkeys(record["disks"].values(), guest.counter)
 
 
-def _misplacement(rig, owner):
-    """Describe how the hosts' libvirt differs from the model, or return ''."""
+def _check_single(rig):
+    """A guest that migrates has two processes, but only one of them may execute."""
+
+    def executing(guest):
+        found = set()
+        for node in rig.present:
+            with suppress(FileNotFoundError):  # Its state goes with its process.
+                libvirt = rig.libvirt[node]
+                if (pid := libvirt.pid(guest.name)) and not libvirt.is_paused(guest.name):
+                    found.add((node, pid))
+        return found
+
+    for guest in rig.model.guests:
+        # The hosts are read one after another, so a single look could straddle a migration.
+        if len(found := executing(guest)) > 1 and found == executing(guest):
+            raise Violation(f"never two: {guest.name} runs as {sorted(found)}")
+
+
+def _misplacement(rig, nodes):
+    """Describe how the hosts' libvirt differs from the model, or return ''. `nodes` has the host
+    of each guest by its name."""
     found = {(node, name) for node in rig.present for name in rig.libvirt[node].running()}
-    if found != (wanted := {(owner, guest.name) for guest in rig.model.running}):
+    if found != (wanted := {(nodes[guest.name], guest.name) for guest in rig.model.running}):
         return f"{sorted(found)} run, instead of {sorted(wanted)}"
     for guest in rig.model.guests:
-        files = rig.files(owner, guest)
+        files = rig.files(nodes[guest.name], guest)
         if not guest.files.variables:  # Before its first start, libvirt takes whatever it finds.
             files = files._replace(variables="", tpm="")
         if not all(x in pair for x, *pair in zip(files, *guest.allowed_files, strict=True)):
-            return f"{guest.name} has {files} on {owner}, instead of {guest.files}"
-    defined = {one.stem for one in (rig.libvirt[owner].root / "etc/libvirt/qemu").glob("*.xml")}
-    if extra := defined - {guest.name for guest in rig.model.guests}:
-        return f"{sorted(extra)} are defined on {owner}, although they were deleted or renamed"
+            return f"{guest.name} has {files} on {nodes[guest.name]}, instead of {guest.files}"
     return ""
 
 
-def _misreport(rig):
+def _leftovers(rig, holders):
+    """Each holder must be free to give a guest any unused name."""
+    for node in holders:
+        if extra := rig.defined(node) - {guest.name for guest in rig.model.guests}:
+            return f"{sorted(extra)} are defined on {node}, although they were deleted or renamed"
+    return ""
+
+
+def _misreport(rig, group):
     """Describe how the cluster's status differs from the model, or return ''."""
     wanted = {guest.name: "running" if guest.is_running else "off" for guest in rig.model.guests}
-    group = rig.group()
     if (group.state, found := {x.name: x.state for x in group.guests}) != ("running", wanted):
         return f"the failover is {group.state} with {found}, instead of {wanted}; {group.problem}"
+    if group.migration or group.target or group.next_owner or any(x.target for x in group.guests):
+        return f"a move has not ended: {group}"
+    if {*group.holders} != {group.owner, *(guest.node for guest in group.guests)}:
+        return f"the holders are {group.holders}, but the guests are {group.guests}"
+    if absent := {*group.holders} - {*rig.present}:
+        return f"the absent {sorted(absent)} hold the array"
     return ""
 
 
 def check_now(rig):
     """This holds after every step, without any wait."""
     check_records(rig)
-    if difference := _misplacement(rig, rig.owner):
+    if difference := _misplacement(rig, {guest.name: guest.node for guest in rig.model.guests}):
         raise Violation(difference)
     for guest in rig.model.everyone:
         if guest.is_running:
-            process = rig.owner, rig.libvirt[rig.owner].pid(guest.name)
+            process = guest.node, rig.libvirt[guest.node].pid(guest.name)
             if process != guest.process:
                 raise Violation(f"{guest.name} was {guest.process}, and is now {process}")
-        guest.may_boot = False
+        guest.may_boot, guest.may_move, guest.booted_after = False, False, ""
     if ended := [node for node in rig.present if not rig[node].alive]:
         raise Violation(f"the daemon of {ended[0]} has ended by itself")
 
@@ -106,48 +137,69 @@ def until_stored(rig):
 
     def obstacle():
         check_records(rig)
-        return stored.difference(rig) or _misreport(rig)
+        return (
+            stored.difference(rig) or _misreport(rig, rig.group()) or _leftovers(rig, rig.holders)
+        )
 
     rig.wait(obstacle, "a change is not stored", STORE_S)
 
 
 def settle(rig):
-    """Wait until one host runs the guests as the model has them, and each has written there."""
-    model = rig.model
+    """Wait until the guests run where the cluster reports them, and each has written there.
+
+    A guest that the step had no reason to touch must still have its host and its process.
+    """
+    model, nodes = rig.model, {}
     check_records(rig)
     counters = {guest.uuid: guest.counter for guest in model.running}
 
     def process_of(guest):
-        return rig.owner, rig.libvirt[rig.owner].pid(guest.name)
+        return nodes[guest.name], rig.libvirt[nodes[guest.name]].pid(guest.name)
 
     def obstacle():
         check_records(rig)
-        if (owner := rig.group().owner) not in rig.present:
-            return f"the owner is {owner or 'nobody'}"
-        rig.owner = owner
-        if difference := _misreport(rig) or _misplacement(rig, owner):
+        _check_single(rig)
+        if difference := _misreport(rig, group := rig.group()):
+            return difference
+        rig.owner = group.owner
+        nodes.update((guest.name, guest.node) for guest in group.guests)
+        if difference := _misplacement(rig, nodes) or _leftovers(rig, group.holders):
             return difference
         for guest in model.running:
             if guest.counter == counters[guest.uuid] or guest.writers[-1] != process_of(guest):
-                return f"{guest.name} does not write on {owner}"
+                return f"{guest.name} does not write on {nodes[guest.name]}"
         return ""
 
     rig.wait(obstacle, "the guests have not settled")
-    rig.report.log(f"settled on {rig.owner}")
+    rig.report.log(f"settled with the owner {rig.owner}: {nodes}")
     for guest in model.guests:
-        guest.files, guest.lost_files = rig.files(rig.owner, guest), None
-    for guest in model.running:
-        if guest.may_boot and guest.process[0] != rig.owner:
-            rig.report.count("guests taken over")
-        guest.process = process_of(guest)
+        node = nodes[guest.name]
+        if node != guest.node and not guest.may_move:
+            raise Violation(f"{guest.name} has gone from {guest.node} to {node} without a reason")
+        if guest.is_running:
+            _note_process(rig, guest, process_of(guest))
+        guest.node, guest.files, guest.lost_files = node, rig.files(node, guest), None
+
+
+def _note_process(rig, guest, process):
+    has_moved = process[0] != guest.node
+    if process != guest.process and not (guest.may_boot or guest.may_move):
+        raise Violation(f"{guest.name} was {guest.process}, and is now {process}")
+    if guest.may_boot and process != guest.process:
+        guest.booted_after = guest.node
+    if guest.may_boot and has_moved:
+        rig.report.count("guests taken over")
+    guest.process = process
 
 
 def check_order(rig):
-    """libvirt numbers the guests in the order of their starts."""
+    """libvirt numbers the guests in the order of their starts. That order holds among those that
+    came to a host together."""
 
     def number(guest):
-        return int(domain_of(rig.libvirt[rig.owner].live_definition(guest.name)).get("id"))
+        return int(domain_of(rig.libvirt[guest.node].live_definition(guest.name)).get("id"))
 
-    found, wanted = (sorted(rig.model.running, key=key) for key in (number, rig.model.start_rank))
-    if found != wanted:
-        raise Violation(f"the order of the starts was {[guest.name for guest in found]}")
+    for way in {(x.booted_after, x.node) for x in rig.model.running if x.booted_after}:
+        guests = [x for x in rig.model.running if (x.booted_after, x.node) == way]
+        if (found := sorted(guests, key=number)) != sorted(found, key=rig.model.start_rank):
+            raise Violation(f"the order of the starts was {[guest.name for guest in found]}")

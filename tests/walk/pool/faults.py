@@ -1,4 +1,4 @@
-"""Moves, stops and faults. A planned one may lose nothing, however recent.
+"""Stops and faults. A planned one may lose nothing, however recent.
 
 A power cut or a killed daemon first waits until the guests are stored. It may lose only the change
 that `sudden_power_cut` makes just before it.
@@ -7,7 +7,6 @@ that `sudden_power_cut` makes just before it.
 import os
 import signal
 import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 from tests.cluster.support.commands import mdcadm
@@ -35,16 +34,19 @@ def pause(rng, longest_s):
     time.sleep(rng.uniform(0, longest_s) * stretch())
 
 
-def cut_owner(rig):
-    rig.cut_power(rig.owner)
+def cut(rig, node):
+    """Only this host's guests may boot again."""
+    rig.cut_power(node)
     checks.check_records(rig)
-    rig.model.allow_boots()
+    rig.model.allow_boots(rig.model.guests_on(node))
 
 
-def power_cut(rig, _):
+def power_cut(rig, rng):
     checks.until_stored(rig)
-    cut_owner(rig)
+    cut(rig, pick(rng, rig.holders))
     recover(rig)
+    for _ in (guest for guest in rig.model.running if not guest.may_boot):
+        rig.report.count("bystanders of a power cut")
     checks.check_order(rig)
 
 
@@ -54,26 +56,30 @@ def sudden_power_cut(rig, rng):
     checks.until_stored(rig)
     guest.lost_files = guest.files
     work.edit_guest(rig, guest) if rng.randrange(2) else work.change_state_of(rig, rng, guest)
-    cut_owner(rig)
+    cut(rig, guest.node)
     recover(rig)
 
 
 def two_power_cuts(rig, rng):
-    """The next owner dies while it restores and starts the guests."""
+    """A guest's next host dies while it restores and starts the guest."""
     if rig.absent:
         raise Impossible
+    guest = pick(rng, rig.model.running)
     checks.until_stored(rig)
-    cut_owner(rig)
-    rig.wait(lambda: rig.group().owner not in rig.present, "there is no new owner")
-    rig.owner = rig.group().owner
+    cut(rig, guest.node)
+
+    def next_host():
+        return next(one.node for one in rig.group().guests if one.name == guest.name)
+
+    rig.wait(lambda: next_host() not in rig.present, f"{guest.name} has no new host")
     pause(rng, 1)
-    cut_owner(rig)
+    cut(rig, next_host())
     recover(rig)
 
 
 def blackout(rig, rng):
     checks.until_stored(rig)
-    cut_owner(rig)
+    cut(rig, rig.owner)
     for node in rig.present:
         rig.cut_power(node)
     rng.shuffle(rig.absent)
@@ -83,7 +89,7 @@ def blackout(rig, rng):
 def host_leaves(rig, rng):
     if rig.absent:
         raise Impossible
-    rig.cut_power(pick(rng, (node for node in rig.present if node != rig.owner)))
+    rig.cut_power(pick(rng, (node for node in rig.present if node not in rig.holders)))
     if rng.randrange(2):
         checks.settle(rig)
 
@@ -94,11 +100,11 @@ def host_returns(rig, rng):
 
 
 def kill_daemon(rig, rng):
-    """The owner's daemon takes the embedded array with it, so its guests must boot again."""
+    """A holder's daemon takes the embedded array with it, so its guests must boot again."""
     node = pick(rng, rig.present)
-    if is_fatal := node == rig.owner or rig.absent:
+    if is_fatal := node in rig.holders or rig.absent:
         checks.until_stored(rig)
-        rig.model.allow_boots()
+        rig.model.allow_boots(None if rig.absent else rig.model.guests_on(node))
     rig.report.log(f"the daemon of {node} is killed")
     rig[node].kill()
     rig.save_daemon_log(node)
@@ -110,7 +116,7 @@ def kill_daemon(rig, rng):
 
 def kill_agent(rig, rng):
     """The next agent finds several changes at once."""
-    if not (pid := rig.agent_pid(node := rng.choice([rig.owner, rig.owner, *rig.standbys]))):
+    if not (pid := rig.agent_pid(node := rng.choice([*rig.holders, *rig.candidates_but()]))):
         raise Impossible
     rig.report.log(f"the agent of {node} is killed")
     os.kill(pid, signal.SIGSTOP)
@@ -126,47 +132,41 @@ def crash_guest(rig, rng):
     guest = pick(rng, (one for one in rig.model.running if one.crashes < CRASHES_MAX))
     checks.until_stored(rig)
     rig.report.log(f"{guest.name} crashes")
-    rig.libvirt[rig.owner].crash(guest.name)
+    rig.libvirt[guest.node].crash(guest.name)
     guest.crashes, guest.may_boot = guest.crashes + 1, True
     checks.settle(rig)
 
 
 def stop_libvirtd(rig, rng):
     guest = pick(rng, rig.model.running)
-    rig.report.log(f"libvirtd stops on {rig.owner}")
-    rig.libvirt[rig.owner].switch("stopped")
+    rig.report.log(f"libvirtd stops on {guest.node}")
+    rig.libvirt[guest.node].switch("stopped")
     work.change_state_of(rig, rng, guest)
     pause(rng, 1)
-    rig.libvirt[rig.owner].switch("stopped", False)
+    rig.libvirt[guest.node].switch("stopped", False)
     checks.settle(rig)
 
 
 @contextmanager
-def shutting_down(rig, rng):
+def shutting_down(rig, rng, guests):
     """Some guests change their state as they shut down. A transient guest cannot, because libvirt
     deletes its TPM state in that moment."""
-    libvirt, text = rig.libvirt[rig.owner], f"shut down on {rig.owner}"
     checks.check_records(rig)
-    rig.model.allow_boots()
-    writers = [x for x in rig.model.running if not x.is_transient and rng.randrange(2)]
+    rig.model.allow_boots(guests)
+    writers = [x for x in guests if x.is_running and not x.is_transient and rng.randrange(2)]
     for guest in writers:
-        libvirt.switch(f"{guest.name}.writes-at-shutdown")
+        rig.libvirt[guest.node].switch(f"{guest.name}.writes-at-shutdown")
+        text = f"shut down on {guest.node}"
         guest.files = guest.files._replace(variables=text, tpm=text)
     yield
     for guest in writers:
-        libvirt.switch(f"{guest.name}.writes-at-shutdown", False)
+        rig.libvirt[guest.node].switch(f"{guest.name}.writes-at-shutdown", False)
     recover(rig)
     checks.check_order(rig)
 
 
-def cold_move(rig, rng):
-    target = pick(rng, rig.standbys)
-    with shutting_down(rig, rng):
-        rig.insist("--failover-move", ARRAY, target, "--cold")
-
-
 def stop_and_resume(rig, rng):
-    with shutting_down(rig, rng):
+    with shutting_down(rig, rng, rig.model.guests):
         rig.insist("--failover-stop", ARRAY)
         if left := [name for node in rig.present for name in rig.libvirt[node].running()]:
             raise Violation(f"{left} still run after the stop")
@@ -175,70 +175,14 @@ def stop_and_resume(rig, rng):
         rig.insist("--failover-resume", ARRAY)
 
 
-def shut_down_owner(rig, rng):
+def shut_down_holder(rig, rng):
     if rig.absent:
         raise Impossible
-    with shutting_down(rig, rng):
-        rig.report.log(f"{rig.owner} shuts down")
-        rig[rig.owner].stop()
-        rig.cut_power(rig.owner)
-
-
-def forget_snapshots(rig):
-    """libvirt migrates no guest that has a record of a snapshot."""
-    for record in rig.libvirt[rig.owner].root.glob("var/lib/libvirt/qemu/snapshot/*/*.xml"):
-        record.unlink()
-
-
-def live_move(rig, rng):
-    target = pick(rng, rig.standbys)
-    forget_snapshots(rig)
-    rig.insist("--failover-move", ARRAY, target)
-    checks.settle(rig)
-
-
-def troubled_move(rig, rng):
-    """Hold one guest's migration, change the guests that have arrived, and then perhaps kill."""
-    source, target, held = rig.owner, pick(rng, rig.standbys), pick(rng, rig.model.running)
-    step = rng.choice(("copying", "arrived", "gone"))
-    victim = rng.choice([None] if rig.absent else [None, source, target])
-    checks.until_stored(rig)
-    forget_snapshots(rig)
-    rig.libvirt[source].switch(switch := f"{held.name}.held-{step}")
-    with ThreadPoolExecutor() as pool:
-        try:
-            _move_until(
-                rig, pool, target, lambda: rig.libvirt[source].migration_step(held.name) == step
-            )
-            checks.check_records(rig)
-            for guest in rig.model.running:
-                if guest is not held and rig.libvirt[target].pid(guest.name):
-                    _change_arrived(rig, rng, guest, target, may_be_lost=victim == target)
-            if victim:
-                rig.model.allow_boots()
-                rig.cut_power(victim)
-        finally:
-            rig.libvirt[source].switch(switch, False)
-    recover(rig)
-
-
-def _move_until(rig, pool, target, is_held):
-    commands = []
-
-    def obstacle():
-        if not commands or commands[-1].done():
-            rig.report.log(commands[-1].result().stderr if commands else f"a move to {target}")
-            commands.append(pool.submit(rig.mdcadm, "--failover-move", ARRAY, target))
-        return not is_held()
-
-    rig.wait(obstacle, "the migration has not begun")
-
-
-def _change_arrived(rig, rng, guest, node, *, may_be_lost):
-    guest.lost_files = guest.files if may_be_lost else None
-    work.change_state_of(rig, rng, guest, node)
-    if guest.files.definition:
-        work.edit_guest(rig, guest, node)
+    node = pick(rng, rig.holders)
+    with shutting_down(rig, rng, rig.model.guests_on(node)):
+        rig.report.log(f"{node} shuts down")
+        rig[node].stop()
+        rig.cut_power(node)
 
 
 def fail_member(rig, rng):
@@ -266,7 +210,10 @@ def restore_member(rig, rng):
 
 def finish(rig):
     """Whatever the last steps have changed must survive a takeover too."""
-    power_cut(rig, None)
+    checks.until_stored(rig)
+    cut(rig, rig.model.running[0].node)
+    recover(rig)
+    checks.check_order(rig)
     checks.check_now(rig)
 
 
@@ -281,11 +228,8 @@ STEPS = {
     kill_agent: 1.5,
     crash_guest: 1,
     stop_libvirtd: 0.5,
-    cold_move: 1.5,
     stop_and_resume: 1,
-    shut_down_owner: 1,
-    live_move: 2,
-    troubled_move: 2,
+    shut_down_holder: 1,
     fail_member: 1,
     restore_member: 2,
 }

@@ -19,10 +19,13 @@ class Guest:
     uuid: str
     name: str
     variables_path: str
+    node: str  # the host that has it, also while it is off
     files: Files = Files("", "", "")  # noqa: RUF009
     disks: dict[str, list[str]] | None = None  # each target's chain, or None while it is off
     process: tuple[str, int] | None = None  # its node and PID
     may_boot: bool = False  # The step has started it, or has given the cluster a reason to.
+    may_move: bool = False  # A command of this step lets it change its host.
+    booted_after: str = ""  # its former host, if the cluster has booted it in this step
     lost_files: Files | None = None  # what a takeover may find instead, after a sudden power cut
     crashes: int = 0
     records_read: int = 0
@@ -69,13 +72,17 @@ class Model:
         self.serial += 1
         return self.serial
 
-    def allow_boots(self):
-        for guest in self.running:
-            guest.may_boot = True
+    def guests_on(self, *nodes):
+        return [guest for guest in self.guests if guest.node in nodes]
+
+    def allow_boots(self, guests=None):
+        """Let the cluster start these guests again, on any host."""
+        for guest in self.guests if guests is None else guests:
+            guest.may_boot, guest.may_move = guest.is_running, True
 
     def start_rank(self, guest):
-        listed = self.order.index(guest.name) if guest.name in self.order else len(self.order)
-        return listed, guest.name
+        """The guests that `--guest` does not list start last, side by side."""
+        return self.order.index(guest.name) if guest.name in self.order else len(self.order)
 
 
 def domain_of(text):

@@ -56,8 +56,11 @@ class Rig(Hypervisors):
         return [node for node in self.daemons if node not in self.absent]
 
     @property
-    def standbys(self):
-        return [x for x in self.candidates if x != self.owner and x not in self.absent]
+    def holders(self):
+        return sorted({self.owner, *(guest.node for guest in self.model.guests)})
+
+    def candidates_but(self, *nodes):
+        return [x for x in self.candidates if x not in (*nodes, *self.absent)]
 
     def agent_pid(self, node):
         with suppress(FileNotFoundError, ValueError):
@@ -127,14 +130,15 @@ class Rig(Hypervisors):
         def refusal():
             done = self.mdcadm(*words)
             self.report.log(f"{command}: {done.returncode} {done.stderr.strip()}")
+            outputs.append(done.stdout)
             return done.returncode and (time.sleep(0.5) or done.stderr)
 
-        command = shlex.join(["mdcadm", *map(str, words)])
+        command, outputs = shlex.join(["mdcadm", *map(str, words)]), []
         self.wait(refusal, f"{command} is refused")
+        return outputs[-1]
 
-    def virsh(self, *words, node=None):
+    def virsh(self, node, *words):
         """The cluster has no reason to obstruct anything that the walk's administrator does."""
-        node = node or self.owner
         self.report.log(command := f"{node}# {shlex.join(['virsh', *map(str, words)])}")
         done = self.libvirt[node].virsh(*words, check=False)
         if done.returncode:
@@ -164,6 +168,9 @@ class Rig(Hypervisors):
 
     def write(self, node, path, text):
         return self.libvirt[node].write(path.lstrip("/"), text)
+
+    def defined(self, node):
+        return {one.stem for one in (self.libvirt[node].root / "etc/libvirt/qemu").glob("*.xml")}
 
     def files(self, node, guest):
         definition = normalized(self.read(node, f"/etc/libvirt/qemu/{guest.name}.xml"))
