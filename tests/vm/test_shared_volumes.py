@@ -95,8 +95,12 @@ def hosts(lab):
             print(guest.run("tail -30 /run/volumes.log; dmsetup table", check=False).out)
 
 
-def test_the_owner_cannot_take_a_volume_from_another_hosts_guest(hosts):
-    one, two = hosts
+def test_two_hosts_share_a_volume_group(hosts):
+    try_to_take_the_volume_of_another_hosts_guest(*hosts)
+    change_the_group_and_its_owner(*hosts)
+
+
+def try_to_take_the_volume_of_another_hosts_guest(one, two):
     shell(two.guest, f"dd if=/dev/urandom bs=1M count=8 | tee /tmp/data | dd of={DB} conv=fsync")
     one.kill()
     before, table = shell(one.guest, LAYOUT), shell(one.guest, f"dmsetup table {DB}")
@@ -113,8 +117,8 @@ def test_the_owner_cannot_take_a_volume_from_another_hosts_guest(hosts):
     shell(two.guest, f"cmp /tmp/data {DB}")
 
 
-def test_one_host_changes_the_group_and_the_other_follows(hosts):
-    one, two = hosts
+def change_the_group_and_its_owner(one, two):
+    one.obey(owner="node1", placed="web", foreign="my-db")
     two.guest.spawn("guest", ["sh", "-c", f"exec sleep 9999 <{DB}"])
 
     two.kill()
