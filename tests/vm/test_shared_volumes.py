@@ -19,7 +19,8 @@ vgcreate -s 1M my-vg /dev/md/data
 for name in web my-db spare; do lvcreate -n $name -L8M my-vg; done
 """
 DB = "/dev/my-vg/my-db"
-LAYOUT = "lvs -a --noheadings -o lv_name,segtype,origin,seg_pe_ranges my-vg"
+LAYOUT = "lvs -a --noheadings --separator=, -o lv_name,segtype,origin,seg_pe_ranges my-vg"
+REMOVE_LEFTOVERS = "lvremove -y --select 'lv_name=~new|_rmeta|_rimage' my-vg"
 REFUSED = (
     "lvremove -fy my-vg/my-db",
     "lvchange -an my-vg/my-db",
@@ -108,7 +109,7 @@ def try_to_take_the_volume_of_another_hosts_guest(one, two):
     for command in REFUSED:
         done = one.guest.run(["bash", "-c", command], check=False, timeout_s=120)
         print(command, done.out, done.err, one.guest.run(LAYOUT).out, sep="\n")
-        one.guest.run("lvremove -y my-vg/new", check=False)
+        one.guest.run(REMOVE_LEFTOVERS, check=False)
         now = one.guest.run(LAYOUT).out, one.guest.run(f"dmsetup table {DB}").out
         if done.ok or now != (before, table):
             faults.append(command)

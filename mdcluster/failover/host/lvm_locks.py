@@ -24,7 +24,6 @@ from mdcluster.failover.host.lvm_keeper import Notice
 from mdcluster.failover.host.lvm_settings import Run, locking_directory
 from mdcluster.failover.host.stack import Devices
 from mdcluster.failover.model.records import Assignment, Job, Mailbox, Spec
-from mdcluster.host.devnames import kernel_names
 from mdcluster.host.files import Sync, replace_file
 
 log = logging.getLogger("mdcluster.daemon")
@@ -38,10 +37,6 @@ _KEEPER: Final = (
 
 def groups_of(spec: Spec) -> list[str]:
     return [layer.name for layer in spec.layers if layer.kind is LayerKind.LVM]
-
-
-def shared_groups(jobs: Iterable[Job]) -> set[str]:
-    return {x for job in jobs if not job.assignment.may_change for x in groups_of(job.spec)}
 
 
 def is_steward(assignment: Assignment) -> bool:
@@ -89,15 +84,6 @@ class VolumeGroupLocks:
     def holds(self, group: str) -> bool:
         """Return whether the agent's own LVM commands would wait in vain for the lock."""
         return group in self._noted
-
-    async def take(self, run: Run, root: Path, group: str) -> bool:
-        job = next(one for one in self._mailbox.plan().jobs if group in groups_of(one.spec))
-        devices = Devices(root, (x for one in job.spec.arrays for x in kernel_names(one)))
-        return await self.lock(run, group, devices, job.spec, job.assignment)
-
-    def keep_only(self, groups: set[str]) -> None:
-        for group in self._noted - groups:
-            self.release(group)
 
     async def lock(
         self, run: Run, group: str, devices: Devices, spec: Spec, assignment: Assignment

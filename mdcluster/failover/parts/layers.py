@@ -9,7 +9,8 @@
 """
 
 import asyncio
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from mdcluster.core.model.failover import Layer, LayerKind
@@ -152,21 +153,6 @@ class VolumeGroup:
             if origin and (attributes.startswith(("s", "S")) or attributes.endswith("k"))
         ]
 
-    async def unshareable(self) -> list[str]:
-        """Return the logical volumes that must not be active on two hosts at once.
-
-        These are all but the plain linear and striped ones, because the others keep state in the
-        kernel.
-        """
-        columns = "--options=lv_name,lv_attr,segtype"
-        output = await self._lvm("lvs", "--readonly", "--noheadings", "--separator=|", columns)
-        rows = (row for line in output.splitlines() if len(row := line.strip().split("|")) == 3)
-        return [
-            name
-            for name, attributes, kind in rows
-            if not attributes.startswith("-") or kind not in ("linear", "striped")
-        ]
-
     async def volumes(self) -> list[LogicalVolume]:
         columns = "lv_name,lv_uuid,lv_attr,lv_size,segtype,seg_pe_ranges"
         found = dict[str, LogicalVolume]()
@@ -244,16 +230,6 @@ class VolumeGroup:
         return done.output
 
 
-async def activate_volumes(
-    host: Host, commands: Commands, setup: HostSetup, spec: Spec, volumes: Iterable[tuple[str, str]]
-) -> None:
-    """Activate those of a guest's logical volumes that are inactive. Each is given by its volume
-    group and its name. Raise `PartError` if LVM fails."""
-    for group, volume in () if setup.is_embedded else volumes:
-        devices, is_locked = devices_of(host, setup, spec), host.lvm_locks.holds(group)
-        await VolumeGroup(commands, devices, group, is_locked=is_locked).activate_skipped(volume)
-
-
 class Layers(ServicePart):
     def __init__(self, host: Host, commands: Commands, setup: HostSetup, spec: Spec) -> None:
         self._host, self._commands, self._spec = host, commands, spec
@@ -316,7 +292,8 @@ class Layers(ServicePart):
         self._unlockers.kill()
         unlocking = self._unlockers.pids()
         for group in groups_of(self._spec) if self._spec.runs_guests else ():
-            await VolumeGuards(self._commands, self._devices, group).clear()
+            with suppress(PartError, OSError):  # A guard that holds a volume is also removed below.
+                await VolumeGuards(self._commands, self._devices, group).clear()
         for device in self._devices.above():
             if name := self._devices.name(device):
                 # udev may itself be waiting for the storage.

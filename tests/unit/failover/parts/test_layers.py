@@ -6,7 +6,7 @@ from mdcluster.core.model.failover import Action, FileSystem
 from mdcluster.failover.host import nfs
 from mdcluster.failover.model.records import Job, Progress
 from mdcluster.failover.model.stacks import StorageStack
-from mdcluster.failover.parts.layers import activate_volumes
+from mdcluster.failover.parts.layers import VolumeGroup, devices_of
 from mdcluster.failover.parts.part import PartError
 from mdcluster.failover.parts.users import OtherUsers
 from mdcluster.handlers.failover.stacks import layer_name
@@ -67,8 +67,8 @@ async def test_the_start_ends_autoactivation_and_can_be_repeated(host):
 async def test_a_guests_thin_snapshot_is_activated_by_its_name(host):
     await host.layers.start()
     host.map("my--vg-web--1", "LVM-2", "secret")
-    volumes = [("my-vg", "web-1"), ("my-vg", "clone")]
-    await activate_volumes(host.host, host, SETUP, SPEC, volumes)
+    group = VolumeGroup(host, devices_of(host.host, SETUP, SPEC), "my-vg")
+    await group.activate_skipped("web-1", "clone")
     only = "--devices=/dev/md_data,/dev/mapper/secret"
     assert [step for step in host.steps if step.startswith("lvchange")] == [
         f"lvchange {only} --activate=y --ignoreactivationskip my-vg/clone"
