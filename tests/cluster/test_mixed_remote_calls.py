@@ -34,12 +34,13 @@ def test_guests_are_checked_copied_and_migrated_between_the_releases(tmp_path, o
         if "a" not in old_nodes:  # Its restart has moved the guests.
             cluster.command("--failover-move", "r", "a")
         cluster.until_write_on("a", "web", "db")
+        boots = cluster.libvirt["b"].boots("web")
         cluster.libvirt["a"].virsh("suspend", "db")
         assert "the guest db is paused" in refusal(cluster, "c", "--failover-move", "r", "b")
         cluster.libvirt["a"].virsh("resume", "db")
         assert "running on b" in cluster.command("--failover-move", "r", "b")
         cluster.until_write_on("b", "web", "db")
-        assert cluster.libvirt["b"].boots("web") == 0
+        assert cluster.libvirt["b"].boots("web") == boots
         assert_succeeded(mdcadm(cluster, "c", "--sync-speed=1000"))
         assert "cannot be read" not in cluster.report("--doctor")
         for daemon in cluster.daemons.values():
