@@ -74,7 +74,7 @@ def test_an_impossible_migration_is_refused_before_anything_changes(cluster):
     assert "the guest db is paused" in refusal(cluster, "c", "--failover-move", "r", "b")
     a.virsh("resume", "db")
     b.set_memory(mib=100)
-    assert "on b, 128 MiB of memory" in refusal(cluster, "c", "--failover-move", "r", "b")
+    assert "on b, db does not fit" in refusal(cluster, "c", "--failover-move", "r", "b")
     assert (a.boots("web"), cluster.running()) == (1, {"web": "a", "db": "a"})
 
 

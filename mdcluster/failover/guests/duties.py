@@ -80,7 +80,7 @@ class Duties:
         that is not placed here is starting, or has started or ended without being noticed."""
         others = {x for x, uuid in self._uuids.items() if not assignment.is_placed(uuid)}
         states, notes = await self._virsh.states() if others else {}, notes_of(self._keeper)
-        for guest in (states.keys() & others) - self._arrivals(states):
+        for guest in (states.keys() & others) - self.arrivals(states):
             known = notes.get(guest, GuestProgress(guest))
             is_noted = (
                 known.is_home if self._processes.is_running(guest) else known.state not in WITH_QEMU
@@ -124,7 +124,7 @@ class Duties:
             self._permits.give(guest, GuestMark.MAY_ARRIVE, uuid)
         save_duty(self._keeper, refused=(*refused,))
 
-    def _arrivals(self, states: Mapping[str, State]) -> set[str]:
+    def arrivals(self, states: Mapping[str, State]) -> set[str]:
         """Return the guests that are migrating here, or have arrived and were never resumed."""
         own = {one.name for one in self._keeper.progress.guests if one.state in WITH_QEMU}
         waiting = (x for x, state in states.items() if state.is_active and not state.has_run)
@@ -134,7 +134,7 @@ class Duties:
         self, assignment: Assignment, states: Mapping[str, State], skipped: Collection[str]
     ) -> set[str]:
         """Give each moving guest that has run here a record, and return their names."""
-        active = {x for x, state in states.items() if state.is_active} - self._arrivals(states)
+        active = {x for x, state in states.items() if state.is_active} - self.arrivals(states)
         found = {
             guest: GuestProgress(guest, uuid=uuid)
             for guest, uuid in self._uuids.items()
@@ -153,13 +153,13 @@ class Duties:
         admitted, expected = self._saved.admitted or (*self._uuids,), self._expected(assignment)
         if ending := {*admitted} - {*expected}:
             self._permits.end_arrivals(ending)
-            for guest in sorted(self._arrivals(await self._virsh.states()) & ending):
+            for guest in sorted(self.arrivals(await self._virsh.states()) & ending):
                 log.warning("guest %s: its copy here was never resumed, and is killed", guest)
                 self._processes.kill([guest])
                 try:
                     await self._virsh.destroy(guest)  # libvirt may be about to start its QEMU.
                 except VirshError:
-                    if guest in self._arrivals(await self._virsh.states()):
+                    if guest in self.arrivals(await self._virsh.states()):
                         raise
         kept = tuple(one for one in admitted if one not in ending)
         save_duty(self._keeper, is_admitting=bool(kept), admitted=kept)

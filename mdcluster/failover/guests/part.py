@@ -168,6 +168,7 @@ class Guests(ServicePart):
         self.outage = ""
         self._stalls.on_states(states)
         noted |= self._duties.note_arrived(assignment, states, skipped)
+        noted -= self._duties.arrivals(states)  # A later turn may already have noted one as placed.
         conditions = {guest: condition_of(*state) for guest, state in states.items()}
         reactions = dict[GuestProgress, Reaction]()
         for guest in self._keeper.progress.pool or self._guests:

@@ -13,7 +13,7 @@ from tests.support.mock_libvirt import MockLibvirt, guest_uuid, guest_xml
 
 SETTINGS = """
 [timing]
-retry_max_ms = 100
+retry_max_ms = 400  # A move gives each host 30 times this to get ready.
 fence_delay_ms = 3000
 """
 DISKS = {"web": "/dev/md/r1", "db": "/dev/md/r2", "mail": "/dev/md/r3"}

@@ -191,6 +191,24 @@ async def test_a_target_kills_only_the_copies_that_it_has_admitted(spread):
     assert b.pid("db") == pids[0] and b.pid("web") not in (0, pids[1])
 
 
+async def test_a_copy_is_not_adopted_if_its_source_dies_in_the_middle_of_a_poll(spread):
+    a, b = spread
+    assign(b, 2, Duty.RECEIVE, ("db",), ("web",))
+    await poll(b)
+    a.virsh("migrate", "--persistent", "--suspend", "web", "qemu+ssh://b/system")
+    stale, follow = b.pid("web"), b.pool.follow
+
+    async def follow_in_a_new_turn():
+        assign(b, 3, placed=("db", "web"))
+        return await follow()
+
+    with patch.object(b.pool, "follow", follow_in_a_new_turn):
+        await poll(b)
+    assert live(b) == ["db"]
+    await poll(b)
+    assert b.pid("web") not in (0, stale)
+
+
 async def test_a_cold_move_leaves_no_guest_off_that_ran_and_stores_the_last_files(spread):
     a, b = spread
     await end(a, "mail")
