@@ -52,7 +52,10 @@ class Bystanders(Migrations):
         return any(
             group.places is None
             or any(place.is_stranded for place in group.places)
-            or {*places.holder_nodes(group)} != {x.node for x in self.servers(group.key)}
+            or any(
+                self.world.is_dead(one.ownership.owner)
+                for one in places.holdings_by_node(group).values()
+            )
             for group in self.groups
         )
 

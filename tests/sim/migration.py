@@ -12,14 +12,14 @@ from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL, required_level
 from mdcluster.core.model.places import MovePhase
 from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.guests import guest_names
-from tests.sim.failover import COMMANDS, FAULTS, HINDRANCES, Failovers
+from tests.sim.failover import COMMANDS, FAULTS, HINDRANCES, SEED_MODULUS, Failovers
 from tests.sim.faults import SECOND_US
 from tests.sim.guest_checks import GuestChecks, failed_guest_starts, keys_by_name
 from tests.sim.swarm import random_config
 from tests.support import guest_host
 
-GUESTS_SHARE = 0.3
-"""This share of the seeds with failovers has guests."""
+GUEST_TURNS = (2, 5, 9)
+"""Of each ten seeds with failovers, these have guests. A draw could leave a short run without."""
 GUESTS = ("web", "db", "mail", "dns", "git", "wiki")
 GUEST_SIZES_MIB, HOST_SIZES_MIB = (1024, 1024, 2048, 4096), (2048, 4096, 8192, 32768)
 GUEST_STEPS = (guest_host.COPYING, guest_host.ARRIVED, guest_host.GONE, guest_host.SHUTTING_DOWN)
@@ -53,8 +53,8 @@ MINIMUM_COUNTS |= {"failovers, 3 holders": 0.02, "failovers, 4 holders": 0.002}
 class Migrations(Failovers):
     """`strikes` are the faults that hit a host when a move or a takeover reaches a step."""
 
-    def __init__(self, actions, strikes, run):
-        self._strikes = strikes
+    def __init__(self, actions, strikes, run, *, manages_pool=False):
+        self._strikes, self._manages_pool = strikes, manages_pool
         self._record = ()
         self._failed_guests = set()  # each pair is a guest and a node
         self._counts = run.world.event_counts
@@ -149,6 +149,8 @@ class Migrations(Failovers):
     def _keep_moving(self):
         self.world.after_us(self.rng.randrange(SECOND_US // 5, SECOND_US), self._keep_moving)
         for group in self.groups:
+            if self.run.in_fault_phase and self._manages_pool and self.rng.random() < 0.5:
+                self.manage_pool()
             if group.migration and group.migration.phase is Phase.SPLIT:
                 self._reunite(group)
             elif self.run.in_fault_phase and self._is_at_rest(group):
@@ -369,7 +371,7 @@ def _stranded_count(group):
 
 def has_guests(seed):
     """Return whether a seed with failovers has guests."""
-    return Random(f"guests {seed}").random() < GUESTS_SHARE
+    return seed // SEED_MODULUS % 10 in GUEST_TURNS
 
 
 def guest_config(seed):
@@ -378,11 +380,11 @@ def guest_config(seed):
     actions += (*rng.sample(ACTIONS, rng.randint(1, 3)), *rng.sample(FAULTS, rng.randrange(2)))
     actions += (*rng.sample(HINDRANCES, rng.randrange(2)),)
     actions += (*Random(f"guest faults {seed}").sample(GUEST_FAULTS, seed % 3),)
-    actions += ("manage_pool",) * 2 * (seed % 2)
     actions += (*rng.sample(PLACE_ACTIONS, rng.randint(1, 4)),)
     config = random_config(seed)
     config.hosts = min(config.hosts + rng.randrange(3), 5 - config.late_voter)
-    config.script = partial(Migrations, actions, rng.sample(STRIKES, rng.randint(1, 4)))
+    strikes = rng.sample(STRIKES, rng.randint(1, 4))
+    config.script = partial(Migrations, actions, strikes, manages_pool=seed % 2 == 1)
     config.arrays = rng.choice((1, 2))
     config.fault_pause_us *= 4
     config.fault_phase_us = 15 * SECOND_US
