@@ -89,4 +89,4 @@ def test_the_changelog_and_the_manual_have_the_version():
     manual = (ROOT / "docs/guide/UPGRADE.md").read_text()
     levels = f"level {MAX_FEATURE_LEVEL}, and connects to daemons from level {FLOOR_FEATURE_LEVEL}."
     assert f"mdcluster {VERSION.rpartition('.')[0]} has feature {levels}" in manual
-    assert f"mdcluster-{VERSION}-py3-none-any.whl" in manual
+    assert f"cannot upgrade to {VERSION} " in manual
