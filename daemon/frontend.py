@@ -30,6 +30,7 @@ from mdcluster.fence.watchdog.pretimeout import kept_pretimeout_text
 from mdcluster.handlers.auto_assembly import AutoAssembly
 from mdcluster.handlers.clone_monitor import clone_waits, clone_warnings, log_clones
 from mdcluster.handlers.dispatcher import Dispatcher, Reloader
+from mdcluster.handlers.failover.evacuation import Evacuation, LocalFailovers
 from mdcluster.handlers.fence_drill import FenceDrill
 from mdcluster.handlers.forecast.exchange import FactExchange, FactSource
 from mdcluster.handlers.forecast.lookout import Lookout
@@ -85,7 +86,9 @@ class Frontend:
         self._streams: tuple[observe.EventStream, ...] = ()  # `observe` holds only weak references.
         self._nvme = NvmeMonitor(core.disks.registry, core.disks.access.arrays)
 
-    async def start(self, owned: AsyncExitStack, service: ServiceControl) -> MdstatCopy:
+    async def start(
+        self, owned: AsyncExitStack, service: ServiceControl, failovers: LocalFailovers
+    ) -> MdstatCopy:
         """Start accepting input: connections from other nodes, and requests from `mdcadm`."""
         live, core, peers = self._live_config, self._core, self._network.peers
         node, runtime, driver, disks = core.node, core.runtime, core.driver, core.disks
@@ -177,6 +180,7 @@ class Frontend:
             service,
             shutdown,
             lookout=lookout,
+            evacuation=Evacuation(access, failovers, lambda: live.settings.failover.evacuation_ms),
         )
         entries = node.stable_state.entries.values()
         names = partial(naming.display_names, node, disks.registry)

@@ -113,6 +113,7 @@ def parser() -> argparse.ArgumentParser:
     add = made.add_argument_group("internal, for mdcadm and the systemd units").add_argument
     for option, text in (
         ("--provision", "serve mdcadm --setup on standard input"),
+        ("--evacuate", "migrate this host's guests if it is shutting down"),
         ("--guard-shutdown", "fail held I/O that keeps the host from going down"),
         ("--park-io", "keep held I/O off the CPU until a daemon runs"),
         ("--protect-secrets", "close this node's passwords and keys to other users"),
@@ -140,6 +141,8 @@ def main(argv: list[str] | None = None) -> int:
         return _report_error(ConfigError(text))
     if args.guard_shutdown or args.park_io:
         return _guard_shutdown(args) if args.guard_shutdown else _park_io(args)
+    if args.evacuate:
+        return _evacuate(args)
     if args.run_failover:
         return _run_failover()
     if args.protect_secrets:
@@ -323,6 +326,19 @@ def _guard_shutdown(args: argparse.Namespace) -> int:
         watchdog = load_settings(args.config or SETTINGS_FILE, required=False).fence.watchdog
     try:
         guard_shutdown(watchdog)
+    except MdclusterError as error:
+        return _report_error(error)
+    return 0
+
+
+def _evacuate(args: argparse.Namespace) -> int:
+    from mdcluster.daemon.evacuation import evacuate  # noqa: PLC0415
+
+    run_dir = Settings().paths.run_dir
+    with suppress(ConfigError):  # The daemon may still run with its earlier settings.
+        run_dir = load_settings(args.config or SETTINGS_FILE, required=False).paths.run_dir
+    try:
+        evacuate(run_dir)
     except MdclusterError as error:
         return _report_error(error)
     return 0

@@ -106,7 +106,8 @@ class Service:
         finder = FactFinder(live, core, effects, self._failover, network.peers.mesh)
         owned.callback(finder.close)
         self._frontend = Frontend(live, core, effects, network, checks, advice, finder)
-        effects.executor.on_applied = (await self._frontend.start(owned, self)).on_applied
+        mdstat = await self._frontend.start(owned, self, self._failover)
+        effects.executor.on_applied = mdstat.on_applied
         # Record the start only now, so that repeated failed starts cannot flood the event log.
         start, me = core.store.contents.start_record.start_count, core.runtime.me
         observe.notify("daemon_started", {"start": start, "version": VERSION})

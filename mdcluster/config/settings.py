@@ -101,6 +101,7 @@ class FailoverSettings:
     start_program: str | None = None
     stop_program: str | None = None
     timeout_ms: int = 120_000  # for each program, and for a whole stop
+    evacuation_ms: int = 600_000  # for the guests' migrations before the host shuts down
     virsh_program: str | None = None
     libvirt_root: Path = Path("/")  # the directory below which libvirt has its files
 
@@ -344,6 +345,7 @@ _VALIDATORS: dict[str, _Validators] = {
         "virsh_program": _absolute_or_none,
         "libvirt_root": _path,
         "timeout_ms": _integer_validator(1000, 86_400_000),
+        "evacuation_ms": _integer_validator(0, 1_200_000),  # See mdcluster-evacuate.service.
     },
     "mdstat": {"bind": _path_or_none},
     "metrics": {"listen": metrics.parse_listen},

@@ -64,6 +64,7 @@ class Verb(StrEnum):
     CONTINUE_WITHOUT = "continue_without"
     RELOAD = "reload"
     SHUTDOWN = "shutdown"
+    EVACUATE = "evacuate"  # migrates the guests of a host that is shutting down
     MEMBER_IO = "member_io"
     CHECKUP = "checkup"
     DIAGNOSTICS = "diagnostics"
@@ -528,6 +529,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.CONTINUE_WITHOUT: ContinueWithoutArgs,
     Verb.RELOAD: ReloadArgs,
     Verb.SHUTDOWN: ShutdownArgs,
+    Verb.EVACUATE: NoArgs,
     Verb.MEMBER_IO: NoArgs,
     Verb.CHECKUP: CheckupArgs,
     Verb.DIAGNOSTICS: DiagnosticsArgs,

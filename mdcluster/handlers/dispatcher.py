@@ -16,6 +16,7 @@ from mdcluster.core.model.reasons import Code, Refusal, ReplyState
 from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers.continue_without import ContinueWithoutRequest
 from mdcluster.handlers.failover.commands import FailoverCommands
+from mdcluster.handlers.failover.evacuation import Evacuation
 from mdcluster.handlers.failover.guest_power import GUEST_VERBS, GuestPower
 from mdcluster.handlers.fence_ack import confirm_fencing, nodes_to_confirm
 from mdcluster.handlers.forecast.lookout import Lookout
@@ -68,6 +69,7 @@ class Dispatcher:
         shutdown: Shutdown,
         *,
         lookout: Lookout,
+        evacuation: Evacuation,
     ) -> None:
         self._lookout = lookout
         self._node, self._proposals, self._per_node_handler = node, proposals, per_node_handler
@@ -93,6 +95,7 @@ class Dispatcher:
             Verb.CONTINUE_WITHOUT: VerbHandlers(
                 self._continue_without, self._plan_continue_without
             ),
+            Verb.EVACUATE: VerbHandlers(evacuation.answer),
             Verb.RELOAD: VerbHandlers(self._reload, self._plan_reload),
             Verb.SHUTDOWN: VerbHandlers(self._shut_down, lambda _args, _sink: shutdown.plan()),
         }

@@ -96,7 +96,7 @@ class AgentLink:
         self._is_needed, self._is_connected = asyncio.Event(), asyncio.Event()
         self._next_publish: asyncio.TimerHandle | None = None
         self._recent_checks = 0
-        self._is_leaving = False
+        self._is_withdrawn = self._is_leaving = False
         self._agent_error = self._lease_error = ""
         self.queries = HostQueries(self._setup, self._candidacies, self._transient)
         calls, spec_of = runtime.remote_calls, self._spec_of
@@ -144,13 +144,21 @@ class AgentLink:
         if all(run.state is ServiceState.DOWN for run in self._report.runs):
             await self._launcher.reap()
 
+    def withdraw(self) -> None:
+        """Take no further failover or guest, but keep the present ones."""
+        self._is_withdrawn = True
+        self._tell_core()
+
+    def begin_leaving(self) -> None:
+        self._is_leaving = True
+        self._tell_core()
+
     async def leave(self, on_wait: Callable[[float], None]) -> None:
         """Have this node's services stopped, and wait up to `[failover] timeout_ms` for that.
 
         If there is anything to wait for, `on_wait` is first called with that limit in seconds.
         """
-        self._is_leaving = True
-        self._tell_core()
+        self.begin_leaving()
         if not self._is_stopping():
             return
         limit_s = self._settings().failover.timeout_ms / 1000
@@ -334,7 +342,7 @@ class AgentLink:
             writer.close()
 
     def _tell_core(self) -> None:
-        readiness = Readiness.READY if self._agent else Readiness.ABSENT
+        readiness = Readiness.READY if self._agent and not self._is_withdrawn else Readiness.ABSENT
         if self._is_leaving or (self._agent and self._report.is_leaving):
             readiness = Readiness.LEAVING
         statuses = tuple(map(self._status_of, self._report.runs))
@@ -394,7 +402,7 @@ class AgentLink:
         return {
             Readiness.ABSENT: f"the failover agent does not answer; see {self._launcher.log_hint}",
             Readiness.LEAVING: "the host is shutting down",
-        }.get(self._observed.readiness)
+        }.get(Readiness.LEAVING if self._is_withdrawn else self._observed.readiness)
 
     @property
     def unfit(self) -> tuple[model.Unfitness, ...]:

@@ -333,6 +333,8 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
         "--failover refuses these findings.",
         "unit/handlers/test_failover_overrides.py::"
         "test_a_guests_finding_needs_the_name_of_the_array", "--accept-risk"),
+    "handlers/failover/evacuation:Evacuation.answer": Harmless(
+        "A guest that has not migrated is shut down, and starts elsewhere."),
     "handlers/failover/link:AgentLink._on_lease": Prevented(
         "The services pause without their lease."),
     "handlers/failover/link:AgentLink._stay_connected": Harmless(
@@ -655,6 +657,7 @@ SETTINGS: dict[str, Verdict] = {
         "A program that anyone can change is refused.",
         "unit/daemon/test_access.py::test_a_file_that_anyone_can_change_is_refused"),
     "failover.timeout_ms": Harmless("A slow service is killed, and its synced data stays."),
+    "failover.evacuation_ms": Harmless("A guest that has not migrated is shut down."),
     "failover.libvirt_root": Harmless("It says where libvirt has its files."),
     "clusterips.name clusterips.addresses clusterips.line": Harmless(
         "A node is known by its UUID, so a wrong line only keeps it from connecting."),

@@ -73,4 +73,5 @@ def dispatcher_of(runtime: Any, view: Callable[[], NodeView], devices: Any = Non
     builder, flush = request_builder(devices, view), partial(asyncio.sleep, 0)
     proposals = Proposals(node, builder, flush, NO_SNAPSHOTS, NO_FORKS, NO_LOOKOUT)
     per_node = SimpleNamespace(answer=None)
-    return Dispatcher(node, queries, monitor, proposals, per_node, *[None] * 3, lookout=NO_LOOKOUT)
+    parts = node, queries, monitor, proposals, per_node, *[None] * 3
+    return Dispatcher(*parts, lookout=NO_LOOKOUT, evacuation=SimpleNamespace(answer=None))
