@@ -188,8 +188,10 @@ def test_the_command_and_the_forecast_name_what_would_break_a_takeover(cluster):
     b.set_memory(mib=100)
     c.switch("stopped")
     text = refusal(cluster, "c", "--failover", "r", "--guest=web,db")
-    for part in ("a: web starts at boot", "b: the guests would not fit", "c: libvirt does not"):
-        assert part in text
+    assert "a: web starts at boot" in text and "c: libvirt does not" in text
+    assert "would not fit" not in text  # c has room for them.
+    text = refusal(cluster, "c", "--failover", "r", "--guest=web,db", "--candidates=a,b")
+    assert "b: the guests would not fit" in text
     autostart.unlink()
     b.set_memory(mib=4096)
     c.switch("stopped", False)
@@ -201,42 +203,28 @@ def test_the_command_and_the_forecast_name_what_would_break_a_takeover(cluster):
     live.write_text(plain)
     for libvirt in (b, c):
         libvirt.set_memory(mib=100)
-    until_forecast_names(cluster, "128 MiB of memory are needed")
+    spread = "web restarts on b; db restarts on c"
+    cluster.until(lambda: spread in cluster.report("--what-if", "a"), spread)
+    c.set_memory(mib=50)
+    until_forecast_names(cluster, "no host would have the memory for db")
     (b.root / "etc/libvirt/hooks/qemu.d/mdcluster").unlink()
     text = " ".join(mdcadm(cluster, "c", "--doctor").stdout.split())
-    assert "would not fit" in text and text.count("hook is missing or old") == 1
+    assert text.count("hook is missing or old") == 1
 
 
 def test_the_survivors_memory_must_hold_the_guests_of_other_failovers_too(cluster):
-    """c has room for one guest. It needs room for two only while one other host has both."""
-    a, _, c = cluster.libvirt.values()
+    """c has room for one guest, and b for none."""
+    a, b, c = cluster.libvirt.values()
     create(cluster, "a", "s", [cluster.image(x, 8) for x in "vw"], "--assume-clean", "--exclusive")
     a.define(guest_xml("mail", "/dev/md/s1"))
+    b.set_memory(mib=50)
     c.set_memory(mib=100)
     cluster.protect("web")
     lack = "the guests would not fit: 128 MiB of memory are needed, and 90 MiB are left"
     command = "--failover", "s", "--guest=mail"
-    assert f"c: {lack}" in refusal(cluster, "c", *command)
-
-    def until_mail_runs_on(node):
-        def is_there():
-            groups = {one.name: (one.owner, one.state) for one in cluster["c"].status().failovers}
-            return groups["s"] == (node, "running") and cluster.running().get("mail") == node
-
-        cluster.until(is_there, f"mail runs on {node}")
-
-    def is_lacking():
-        return lack in " ".join(cluster.report("--doctor").split())
-
-    cluster.command(*command, "--accept-risk=s")
-    until_mail_runs_on("a")
-    assert is_lacking()
-    cluster.command("--failover-move", "s", "b", "--cold")
-    until_mail_runs_on("b")
-    assert not is_lacking()
-    cluster.command("--failover-move", "s", "c", "--cold")
-    until_mail_runs_on("c")
-    assert "64 MiB of memory are needed, and 26 MiB" in " ".join(cluster.report("--doctor").split())
+    assert f"c: {lack}" in refusal(cluster, "c", *command, "--candidates=a,c")
+    cluster.command(*command)
+    until_forecast_names(cluster, "no host would have the memory for mail")
 
 
 def test_a_metric_has_each_guests_state_and_owner(cluster):
