@@ -257,7 +257,7 @@ class Agent:
         has_systemd = self._plan.setup.has_systemd
         with suppress(OSError):  # This includes the timeout.
             async with asyncio.timeout(SYSTEMD_WAIT_S):
-                if has_systemd and await systemd.is_shutting_down(self._commands):
+                if has_systemd and await systemd.is_stopping(self._commands):
                     return  # A power-off must not become a reboot. The guard has its own deadline.
         log.critical("rebooting this host: %s", self._plan.reboot_reason)
         self._host.reset_later()
