@@ -71,10 +71,10 @@ def test_an_impossible_migration_is_refused_before_anything_changes(cluster):
     assert "drained" not in cluster.report("--why")
     a.switch("no-ssh", False)
     a.virsh("suspend", "db")
-    assert "the guest db is paused" in refusal(cluster, "c", "--failover-move", "r", "b")
+    assert "the guest db is paused" in refusal(cluster, "c", "--failover-move", "db", "b")
     a.virsh("resume", "db")
-    b.set_memory(mib=100)
-    assert "on b, db does not fit" in refusal(cluster, "c", "--failover-move", "r", "b")
+    b.set_memory(mib=60)
+    assert "on b, db does not fit" in refusal(cluster, "c", "--failover-move", "db", "b")
     assert (a.boots("web"), cluster.running()) == (1, {"web": "a", "db": "a"})
 
 
@@ -84,7 +84,7 @@ def test_a_cd_that_the_target_lacks_keeps_its_guest_in_place(cluster):
     status = a.root / "run/libvirt/qemu/db.xml"
     nat = "<interface type='user'/></devices>"
     a.write(status, status.read_text().replace("</devices>", nat))
-    text = refusal(cluster, "c", "--failover-move", "r", "b")
+    text = refusal(cluster, "c", "--failover-move", "db", "b")
     assert "on b, db needs /seed.iso" in text and "nothing was changed" in text
 
     iso = b.write("seed.iso")
