@@ -121,11 +121,6 @@ PLANTED_FAILOVER = {
     "a_lost_reply_resumes_the_copy": PlantedBug(
         ((GuestHost, "after_lost_reply", _resume_anyway),), with_guests("lose_reply"), "on both"
     ),
-    "a_stale_copy_is_kept": PlantedBug(
-        ((GuestHost, "kill_arrivals", lambda *_: None),),
-        with_guests("lose_reply", "move_guests_cold"),
-        "a stale copy",
-    ),
     "a_migration_starts_a_guest_that_is_off": PlantedBug(
         ((services, "guests_off", lambda _: ()),), with_guests("switch_guest"), "which is off"
     ),

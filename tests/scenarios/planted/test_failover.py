@@ -15,6 +15,7 @@ from mdcluster.core.writer.commit.superblock_writes import SuperblockWrites
 from mdcluster.core.writer.failover import reconciler, storage_watch
 from mdcluster.core.writer.failover.reconciler import FailoverReconciler
 from tests.scenarios.planted.check import assert_caught
+from tests.support.guest_host import GuestHost
 
 
 def _ended_at_once(group, *_):
@@ -96,6 +97,7 @@ BUGS = {
     ),
     "a_dead_owner_has_no_heir": (holders, "_with_heir", lambda group, _: group, "places-deaths"),
     "a_dead_host_keeps_its_move": (moves, "_ended", lambda group, *_, **__: group, "places-faults"),
+    "a_stale_copy_is_kept": (GuestHost, "kill_arrivals", lambda *_: None, "places-failed-move"),
     "a_failed_move_is_silent": (moves, "given_up", lambda group, _: group, "places-failed-move"),
     "an_anchor_holds_nothing": (planning, "_is_bound", lambda _: False, "places-anchored"),
     "a_refusal_to_yield_is_ignored": (moves, "duty_error", lambda *_: None, "places-owner"),
