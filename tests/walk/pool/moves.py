@@ -55,6 +55,20 @@ def migrate_guests(rig, rng):
     live_move(rig, rng, is_whole=False)
 
 
+def power_cut_among_holders(rig, rng):
+    """With a quorum left, the guests of the other hosts keep running."""
+    if rig.absent or len(rig.model.running) < 2:
+        raise Impossible
+    if len({guest.node for guest in rig.model.running}) < 2:
+        guest = pick(rng, rig.model.running)
+        target = pick(rng, rig.candidates_but(guest.node))
+        _allow_migrations(rig, [guest])
+        rig.insist("--failover-move", work.reported_name(rig, rng, guest), target)
+        checks.settle(rig)
+        checks.check_now(rig)
+    faults.power_cut(rig, rng)
+
+
 def cold_move(rig, rng):
     target, guests, words = _choose(rig, rng, is_whole=rng.random() < 0.5)
     with faults.shutting_down(rig, rng, guests):
@@ -157,5 +171,6 @@ STEPS = {
     install_elsewhere: 2,
     drain_and_return: 1,
     troubled_move: 2,
+    power_cut_among_holders: 3,
 }
 """The weight of each step."""
