@@ -1,7 +1,7 @@
 """The handlers of the failover verbs."""
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, TypeGuard
 from uuid import uuid4
 
@@ -63,8 +63,8 @@ class FailoverCommands:
             if isinstance(goal, GuestsGoal):
                 assert isinstance(args, FailoverMoveArgs | NodeArgs)
                 risks += errands.effects(old, errands.errand_of(args, goal.node, old), prospect)
-            elif self._stops_services(goal, args, old) and not prospect.obstacle:
-                risks.append(interruption(old, is_cold=self._is_cold(goal, args)))
+            elif not prospect.obstacle and (hosts := self._leaving_holders(goal, args, old)):
+                risks.append(interruption(old, hosts, is_cold=self._is_cold(goal, args)))
             risks += (*errands.hindrances(old, prospect), *dict.fromkeys(prospect.warnings))
         risks += await self._check_users(verb, args)
         return plan._replace(risks=(*plan.risks, *risks))
@@ -144,14 +144,14 @@ class FailoverCommands:
             raise RequestError(refusal)
         return {array: prospect for array, (_, prospect) in found.items()}
 
-    def _stops_services(self, goal: Goal, args: AnyFailoverArgs, old: FailoverInfo) -> bool:
+    def _leaving_holders(self, goal: Goal, args: AnyFailoverArgs, old: FailoverInfo) -> list[str]:
         if goal.verb is Verb.FAILOVER_RESUME:  # It repeats a move that has failed.
             drained = self._view().cluster.drained
-            return any(x not in (old.candidates or (x,)) or x in drained for x in old.holders)
+            return [x for x in old.holders if x not in (old.candidates or (x,)) or x in drained]
         if goal.verb is Verb.FAILOVER and old.mode != Mode.AUTOMATIC:
-            return False
+            return []
         is_stop = goal.verb in (Verb.FAILOVER_STOP, Verb.FAILOVER_REMOVE)
-        return is_stop or any(self._gives_up(goal, args, old, one) for one in old.holders)
+        return [one for one in old.holders if is_stop or self._gives_up(goal, args, old, one)]
 
     def _gives_up(self, goal: Goal, args: AnyFailoverArgs, info: FailoverInfo, holder: str) -> bool:
         """Return whether the command takes all that this holder has of the failover away."""
@@ -185,11 +185,11 @@ class FailoverCommands:
             failover, info = failover_of(view.cluster, array), info_of(view, array)
             if not (failover and runs_guests_now(failover) and places.can_spread(failover)):
                 return Goal(verb, node, info)
-            reasons = prospects.get(array, Prospect()).stays
+            prospect = prospects.get(array, Prospect())
             if isinstance(args, NodeArgs):
-                return GuestsGoal(verb, node, info, None, False, args.cold, reasons)
+                return GuestsGoal(verb, node, info, None, False, args.cold, prospect)
             guests = () if args.owner_only else args.guests
-            return GuestsGoal(verb, node, info, guests, args.guests is None, args.cold, reasons)
+            return GuestsGoal(verb, node, info, guests, args.guests is None, args.cold, prospect)
 
         return {array: goal(array) for array in arrays}
 
@@ -288,11 +288,11 @@ def _tell_hindrances(
         sink.waiting("")  # A keepalive repeats the latest reply.
 
 
-def interruption(info: FailoverInfo, *, is_cold: bool) -> str:
-    """Say what a stop or a move does to the failover's services."""
+def interruption(info: FailoverInfo, hosts: Sequence[str], *, is_cold: bool) -> str:
+    """Say what a stop or a move does to the failover's services on these hosts."""
     if info.guests and not is_cold:
-        return f"the guests of {info.name} migrate from {listed(info.holders)}"
-    text = f"the services of {info.name} stop on {listed(info.holders)}"
+        return f"the guests of {info.name} migrate from {listed(hosts)}"
+    text = f"the services of {info.name} stop on {listed(hosts)}"
     names = ", ".join(one.name for one in info.guests if one.state != GuestState.OFF)
     return f"{text}, and these guests are shut down: {names}" if names else text
 

@@ -26,8 +26,8 @@ def errand_of(args: FailoverMoveArgs | NodeArgs, node: str, info: FailoverInfo) 
     return Errand(guests, node, args.cold, moves_role=args.guests is None and info.owner != node)
 
 
-def retry_hint(*, is_cold: bool) -> str:
-    return _REPEAT_HINT if is_cold else COLD_HINT
+def retry_hint(*, suggests_cold: bool) -> str:
+    return COLD_HINT if suggests_cold else _REPEAT_HINT
 
 
 def staying(info: FailoverInfo, reasons: Mapping[str, str]) -> Iterator[str]:
@@ -62,7 +62,8 @@ def refusal(
     if not prospects or any(is_useful(*one) for one in prospects):
         return None
     cause = "; ".join(text for one in prospects for text in hindrances(*one))
-    hint = f"nothing was changed; {retry_hint(is_cold=args.cold)}"
+    cold_helps = any(x.obstacle or not all(map(x.is_cramped, x.stays)) for _, x in prospects)
+    hint = f"nothing was changed; {retry_hint(suggests_cold=cold_helps and not args.cold)}"
     if args.cold and is_named and (anchors := prospects[0][1].anchors):
         hint = f"nothing was changed; name {listed([*anchors])} too"
     return Refusal(Code.PREPARE_FAILED, cause, hint)

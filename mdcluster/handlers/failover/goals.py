@@ -1,6 +1,5 @@
 """The result that each failover command waits for. This module does no I/O."""
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import override
 
@@ -11,6 +10,7 @@ from mdcluster.core.model.failover import FAILURES_MAX, Cause, Mode, Phase, Stag
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import RequestError
 from mdcluster.handlers.failover.errands import COLD_HINT, retry_hint, staying
+from mdcluster.handlers.failover.migrations import Prospect
 from mdcluster.requests.failover import MODE_BY_VERB
 from mdcluster.status.failover.guests import reunion
 from mdcluster.status.failover.reports import wait_of
@@ -112,7 +112,7 @@ class GuestsGoal(Goal):
     guests: tuple[str, ...] | None  # None means all guests
     needs_role: bool  # The node is to become the owner.
     is_cold: bool
-    reasons: Mapping[str, str]  # why the check expects a guest to stay, by its name
+    prospect: Prospect
 
     def concerned(self, info: FailoverInfo) -> list[GuestInfo]:
         return [one for one in info.guests if self.guests is None or one.name in self.guests]
@@ -127,8 +127,7 @@ class GuestsGoal(Goal):
         if self.needs_role and (info.target or info.next_owner or info.state != Stage.RUNNING):
             return False
         if causes := self._failures(info):
-            hint = retry_hint(is_cold=self.is_cold or not self._left_behind(info))
-            raise RequestError(Refusal(Code.FAILED, "; ".join(causes), hint))
+            raise RequestError(Refusal(Code.FAILED, "; ".join(causes), self._hint(info)))
         # After a move of everything, the former holders are free for whatever the caller does next.
         return self.guests is not None or {*info.holders} <= {self.node, *(x.node for x in guests)}
 
@@ -143,10 +142,14 @@ class GuestsGoal(Goal):
             x.name for x in self.concerned(info) if x.node and (x.node == self.node) == is_drain
         ]
 
+    def _hint(self, info: FailoverInfo) -> str:
+        cold_helps = not all(map(self.prospect.is_cramped, self._left_behind(info)))
+        return retry_hint(suggests_cold=cold_helps and not self.is_cold)
+
     def _failures(self, info: FailoverInfo) -> list[str]:
         why = info.failed_move or "a fault or another command has ended the move"
         if names := self._left_behind(info):
-            return [*staying(info, {name: self.reasons.get(name, why) for name in names})]
+            return [*staying(info, {name: self.prospect.stays.get(name, why) for name in names})]
         if self.needs_role and info.owner != self.node:
             return [f"{info.owner} stays the owner of {info.name}: {why}"]
         return []
@@ -155,10 +158,12 @@ class GuestsGoal(Goal):
     def error(self, code: Code, info: FailoverInfo, drained: tuple[str, ...]) -> RequestError:
         is_stuck = self.verb is Verb.DRAIN and info.mode == Mode.AUTOMATIC and not info.migration
         names = self._left_behind(info) if is_stuck else []
-        if not names or not (info.failed_move or all(name in self.reasons for name in names)):
+        if not names or not (
+            info.failed_move or all(name in self.prospect.stays for name in names)
+        ):
             return Goal.error(self, code, info, drained)
         cause = f"{self.node} is marked as drained, but {'; '.join(self._failures(info))}"
-        return RequestError(Refusal(Code.FAILED, cause, retry_hint(is_cold=self.is_cold)))
+        return RequestError(Refusal(Code.FAILED, cause, self._hint(info)))
 
 
 def _is_on_its_way(guest: GuestInfo) -> bool:

@@ -49,9 +49,14 @@ class Prospect:
 
     obstacle: str | None = None  # why guests that can only move together cannot move
     stays: dict[str, str] = field(default_factory=dict)  # the reason for each guest, by its name
+    live_only: set[str] = field(default_factory=set)  # those of them that could move cold
     destinations: dict[str, str] = field(default_factory=dict)  # of the other guests
     anchors: dict[str, str] = field(default_factory=dict)  # why each keeps the owner's role
     warnings: list[str] = field(default_factory=list)
+
+    def is_cramped(self, guest: str) -> bool:
+        """Return whether the guest lacks memory on every target, so a cold move would fail too."""
+        return guest in self.stays and guest not in self.live_only
 
 
 def runs_guests_now(failover: Failover) -> bool:
@@ -154,11 +159,12 @@ class MoveChecker:
             found = await self._obstacles(failover, source, target, live, prospect)
             for name in [*reasons]:
                 need_mib, free_mib = needs[leaving[name].uuid], max(free[target.name], 0)
-                if why := found.get(name) or held.get(name):
-                    reasons[name].append(why)
-                elif need_mib > free_mib:
+                if need_mib > free_mib:
                     lack = f"{name} needs {need_mib} MiB of memory, but {free_mib} MiB are left"
-                    reasons[name].append(f"on {target.name}, {lack}")
+                    reasons[name].append(found.get(name) or f"on {target.name}, {lack}")
+                elif why := found.get(name) or held.get(name):
+                    reasons[name].append(why)
+                    prospect.live_only.add(name)
                 else:
                     free[target.name] -= need_mib
                     prospect.destinations[name] = target.name

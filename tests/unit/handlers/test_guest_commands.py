@@ -305,6 +305,13 @@ def test_only_the_guests_that_move_count_against_the_memory():
     assert "db stays on n2: on n1, db needs 100 MiB of memory, but 50 MiB are left" in text
 
 
+def test_a_cold_move_is_not_advised_against_a_lack_of_memory():
+    bench = Bench({"db": "n0"})
+    bench.memory_mib = {"n1": 50}
+    code, text = bench.mdcadm("--failover-move", "db", "n1")
+    assert code == 1 and "db needs 100 MiB" in text and "--cold" not in text
+
+
 def test_a_drain_may_divide_its_guests_between_small_hosts():
     bench = Bench({"web": "n0", "db": "n0"})
     bench.memory_mib = {"n1": 150, "n2": 150}

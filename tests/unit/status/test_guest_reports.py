@@ -203,8 +203,10 @@ def test_a_change_during_the_start_is_told_to_wait():
 
 def test_a_dry_run_names_the_guests_that_are_shut_down():
     (info,) = infos(view(noted(GuestState.OFF)))
-    assert interruption(info, is_cold=True).endswith("on n0, and these guests are shut down: web")
-    assert interruption(info, is_cold=False) == "the guests of data migrate from n0"
+    assert interruption(info, info.holders, is_cold=True).endswith(
+        "on n0, and these guests are shut down: web"
+    )
+    assert interruption(info, info.holders, is_cold=False) == "the guests of data migrate from n0"
 
 
 def test_a_move_warns_of_a_guest_that_has_not_started():
