@@ -227,7 +227,8 @@ class GuestHost:
         admitted = {*pool.share.moving} if order.duty is Duty.RECEIVE else set()
         self.admitted = self.admitted - pool.names.keys() | admitted & pool.names.keys()
         self.kill_arrivals(pool.names.keys() - admitted)
-        self._forget(x for x in pool.share.foreign if not self.is_live(x))
+        known = (x for x in pool.share.foreign if x in (*self.states, self.unresumed))
+        self._forget(x for x in known if not self.is_live(x))
 
     def _start_guests(self, pool, order):
         for guest, name in pool.names.items():
