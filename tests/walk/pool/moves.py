@@ -57,8 +57,10 @@ def migrate_guests(rig, rng):
 
 def power_cut_among_holders(rig, rng):
     """With a quorum left, the guests of the other hosts keep running."""
-    if rig.absent or len(rig.model.running) < 2:
+    if len(rig.model.running) < 2:
         raise Impossible
+    while rig.absent:
+        faults.host_returns(rig, rng)
     if len({guest.node for guest in rig.model.running}) < 2:
         guest = pick(rng, rig.model.running)
         target = pick(rng, rig.candidates_but(guest.node))
