@@ -1,4 +1,7 @@
-"""Two installed hosts with a quorum disk and a fence agent, on the shipped units and timings."""
+"""Installed hosts with a fence agent, on the shipped units and timings.
+
+They have three votes: two hosts and a quorum disk, or three hosts.
+"""
 
 import hashlib
 import itertools
@@ -37,11 +40,11 @@ for n in $(seq 2000); do seq $n $((n + 999)) >$1-$n; sync $1-$n .; echo $n; slee
 """
 
 
-def installed_lab_args(size_mib, count=2):
-    disks = (Disk(f"d{n}", size_mib) for n in range(1, count + 1))
+def installed_lab_args(size_mib, count=2, nodes=2):
+    disks = tuple(Disk(f"d{n}", size_mib) for n in range(1, count + 1))
     return {
-        "nodes": 2,
-        "disks": (*disks, Disk("quorum", 256)),
+        "nodes": nodes,
+        "disks": (*disks, Disk("quorum", 256)) if nodes == 2 else disks,
         "memory_mib": 1024,
         "installed": True,
     }
@@ -51,11 +54,12 @@ class InstalledCluster(VmCluster):
     """A cluster whose daemons are run by systemd."""
 
     timing = MappingProxyType({"device_timeout_ms": 30_000})
+    has_quorum_disk = True
 
     def __init__(self, lab, watchdog_ms=0, members="/dev/mapper/d?"):
         super().__init__(
             lab,
-            '[quorum]\ndisk = "/dev/mapper/quorum"\n',
+            '[quorum]\ndisk = "/dev/mapper/quorum"\n' if self.has_quorum_disk else "",
             driver=f'members = ["{members}"]\n',
             watchdog_ms=watchdog_ms,
         )
@@ -63,7 +67,8 @@ class InstalledCluster(VmCluster):
 
     def install(self, host_files=HOST_FILES):
         """Configure and start the daemons. `host_files` is the script that installs the units."""
-        initialize(str(self.image("quorum")))
+        if self.has_quorum_disk:
+            initialize(str(self.image("quorum")))
         for guest in self.lab.guests:
             self.configure(guest, timing=self.timing)
         self.each(SOFTDOG * bool(self._watchdog_ms) + host_files + INSTALL)

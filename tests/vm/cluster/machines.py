@@ -16,8 +16,9 @@ from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.lab.packages import add_packages
 
 LAB = installed_lab_args(48)
-PORTS = {"web": 7001, "db": 7002}
-NAMES = tuple(PORTS)
+PORTS = {"web": 7001, "db": 7002, "mail": 7003, "dns": 7004}
+NAMES = ("web", "db")
+"""The guests of `Hypervisors`. The others belong to `three_hosts.py`."""
 PACKAGES = (
     *("libvirt-daemon-system", "libvirt-clients", "qemu-system-x86"),
     *("swtpm-tools", "openssh-server", "lvm2"),
@@ -55,7 +56,8 @@ printf 'StrictHostKeyChecking accept-new\\nKexAlgorithms curve25519-sha256\\n' >
 echo 'PermitRootLogin prohibit-password' >/etc/ssh/sshd_config; usermod -p '*' root
 """
 START = """
-units='counter-web.socket counter-db.socket virtlogd.socket libvirtd.socket ssh'
+cd /etc/systemd/system
+units="$(echo counter-*.socket) virtlogd.socket libvirtd.socket ssh"
 systemctl -q enable $units libvirtd libvirt-guests; systemctl try-reload-or-restart dbus
 systemctl restart $units; systemctl start --no-block libvirtd libvirt-guests
 """
@@ -202,7 +204,7 @@ class Hypervisors(InstalledCluster):
 
     def starts_since(self, since_s):
         """Return the guest and the host of each boot. A live migration causes none."""
-        lines = ((name, line) for name in NAMES for line in self.lines_since(name, since_s))
+        lines = ((name, line) for name in PORTS for line in self.lines_since(name, since_s))
         return [(name, line.host) for name, line in lines if line.kind == "S"]
 
     def longest_pause_s(self, since_s, names=NAMES):

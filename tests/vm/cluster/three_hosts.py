@@ -1,0 +1,102 @@
+"""Three installed hosts with libvirt, for up to four nested guests of `machines.py` on one array.
+
+Each host also has a writer on the shared array plain, whose pauses are the guests' reference.
+Both arrays have one member in each of two boxes.
+"""
+
+import time
+
+from tests.vm.cluster import counter, machines
+from tests.vm.cluster.installed import installed_lab_args
+from tests.vm.cluster.machines import Hypervisors
+from tests.vm.cluster.recipes import LIMIT_S, shell
+from tests.vm.lab.boot import CHECKOUT
+
+LAB = installed_lab_args(48, count=4, nodes=3)
+SECOND_BOX = {"pool": "d2", "plain": "d4"}
+PLAIN = "mdcadm --create /dev/md/plain -R -l1 -n2 --assume-clean /dev/mapper/d[34]"
+WRITER = f"""
+cat >/etc/systemd/system/plain.service <<END
+[Unit]
+Requires=mdcluster-wait@plain.service
+After=mdcluster-wait@plain.service
+[Service]
+ExecStart=$(command -v python) -I -S {CHECKOUT}/tests/vm/standalone/block_counter.py \
+    plain_{{name}} /dev/md/plain {{offset}}
+[Install]
+WantedBy=multi-user.target
+END
+systemctl -q enable --now plain
+"""
+
+
+def plain_offset(host):
+    return int(host.name.removeprefix("node")) << 20
+
+
+class ThreeHosts(Hypervisors):
+    """After `install`, node1 has the array pool, and runs web, db and mail without a failover."""
+
+    has_quorum_disk = False
+
+    def install(self):
+        self.install_hosts()
+        first, names = self.lab["node1"], ("web", "db", "mail")
+        shell(first, f"{machines.POOL}lvcreate -q -n mail -L4M guests\n{PLAIN}")
+        self.lab.each(lambda x: shell(x, WRITER.format(name=x.name, offset=plain_offset(x))))
+        for name in names:
+            machines.define_on_volume(first, name)
+            shell(first, f"virsh start {name}")
+        self.verify_places(dict.fromkeys(names, first))
+        self.each("sync -f /")
+
+    def hosts_up(self):
+        return [host for host in self.lab.guests if host.alive]
+
+    def until_placed(self, names):
+        """Wait until each guest counts on a host that is up. Return those hosts by guest."""
+        since_s, places = time.monotonic(), {}
+
+        def all_count():
+            up = {host.name: host for host in self.hosts_up()}
+            for name in names:
+                lines = self.lines_since(name, since_s)
+                if lines and lines[-1].host in up:
+                    places[name] = up[lines[-1].host]
+            return len(places) == len(names)
+
+        self.until(all_count, f"{names} count", LIMIT_S)
+        return places
+
+    def verify_places(self, places):
+        """Each guest counts on its host only. No write is lost, and no guest has ever run twice."""
+        for host in self.hosts_up():
+            names = [name for name, place in places.items() if place is host]
+            self.until_counting(host, [*names, f"plain_{host.name}"])
+            assert sorted(host.run("virsh list --name").out.split()) == sorted(names), host.name
+            for name in names:
+                assert not self.violations(host, name), name
+            lines = self.recorder.lines(f"plain_{host.name}")
+            block = host.read_direct("/dev/md/plain", plain_offset(host), 4096)
+            assert not counter.violations(lines, counter.stored_number(block)), host.name
+
+    def plain_pause_s(self, since_s, hosts):
+        """Return the longest pause of these hosts' writers on the shared array."""
+        return self.longest_pause_s(since_s, [f"plain_{host.name}" for host in hosts])
+
+    def lose_box(self):
+        for host in self.lab.guests:
+            for disk in SECOND_BOX.values():
+                host.disks[disk].fail()
+        for array, disk in SECOND_BOX.items():
+            self.until(lambda x=array: "faulty" in self.members(x).values(), f"{disk} has failed")
+
+    def repair_box(self):
+        """The cluster re-adds the members by itself."""
+        self.lab.each(lambda host: [host.disks[disk].heal() for disk in SECOND_BOX.values()])
+        self.until_mirrored()
+
+    def until_mirrored(self):
+        for array in SECOND_BOX:
+            self.until(lambda x=array: set(self.members(x).values()) == {"in_sync"}, "re-adds")
+            self.until_in_sync(array)
