@@ -174,7 +174,7 @@ def power_cut_in_migration(hosts, source, target):
     assert hosts.starts_since(since_s) == [("db", target.name)]
 
 
-def split(hosts, source, target):
+def fail_a_migration(hosts, source, target):
     """Leave db on the target and web on the source, by aborting the migration of web.
 
     The guests are reordered so that db migrates first, since only db has UEFI variables.
@@ -186,15 +186,15 @@ def split(hosts, source, target):
     command = source.spawn("move", move)
     hosts.until_migrating(source, "web")
     shell(source, "virsh domjobabort web")
-    assert command.wait(LIMIT_S) == 1 and "split between" in command.tail()
+    assert command.wait(LIMIT_S) == 1 and f"web stays on {source.name}" in command.tail()
     hosts.until_counting(source, ["web"])
     hosts.until_counting(target, ["db"])
 
 
-def power_cut_of_split_guests(hosts, owner, other):
+def power_cut_of_a_second_holder(hosts, owner, other):
     """db's files change on the other host, which then dies. The owner must start db with them."""
     since_s, note = time.monotonic(), f"edited on {other.name}"
-    split(hosts, owner, other)
+    fail_a_migration(hosts, owner, other)
     shell(other, f"{machines.WRITE_VARIABLES}; virsh desc db --config {note}")
     identity = hosts.identity(other)
     hosts.until(lambda: note in machines.stored_definitions(owner, "db"), "the owner has the edit")
@@ -232,6 +232,6 @@ def test_guests_move_and_never_run_twice(lab):
         until_recovered(hosts)
         hosts.verify(first)
         assert hosts.identity(first) == identity
-        power_cut_of_split_guests(hosts, first, second)
+        power_cut_of_a_second_holder(hosts, first, second)
         until_recovered(hosts)
         hosts.shut_down()

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from tests.vm.cluster import machines, three_hosts
+from tests.vm.cluster import backups, machines, three_hosts
 from tests.vm.cluster.machines import disk_of
 from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.cluster.three_hosts import ThreeHosts
@@ -121,13 +121,34 @@ def bring_back(story, host):
         story.hosts.until_mirrored()
 
 
+def restart_services(story, host):
+    """Only a shutdown of the host moves its guests."""
+    assert story.guests_of(host)
+    shell(host, "systemctl is-active mdcluster-evacuate")
+    with story.event("the daemon restarts"):
+        shell(host, "systemctl stop mdcluster-evacuate; systemctl restart mdclusterd")
+        story.hosts.until_all_vote()
+    shell(host, "systemctl is-active mdcluster-evacuate")
+
+
+def shut_down_for_reboot(host):
+    """Return what the console has shown meanwhile."""
+    assert "ordering cycle" not in host.run("journalctl -b -p notice").out
+    offset = host.machine.console.stat().st_size
+    shell(host, "systemd-run sh -c 'sleep 1; systemctl reboot'")
+    host.wait_dead(LIMIT_S)
+    shown = host.machine.console.read_bytes()[offset:].decode(errors="replace")
+    assert "ordering cycle" not in shown
+    return shown
+
+
 def reboot(story, host):
     leaving = story.guests_of(host)
-    assert leaving and "ordering cycle" not in host.run("journalctl -b -p notice").out
+    assert leaving
     with story.event("a host's reboot", moved=leaving):
-        shell(host, "systemd-run sh -c 'sleep 1; systemctl reboot'")
-        host.wait_dead(LIMIT_S)
+        shown = shut_down_for_reboot(host)
         story.places |= story.hosts.until_placed(leaving)
+    assert "migrating " in shown and "this host has no guests left" in shown
     assert not story.hosts.fenced()
     bring_back(story, host)
 
@@ -142,6 +163,20 @@ def cut_power(story, host):
         story.places |= story.hosts.until_placed(lost)
     assert story.hosts.fenced() == {host.name}
     bring_back(story, host)
+
+
+def back_up(story, name):
+    backups.back_up_through_faults(story.hosts, name, story.places[name])
+    story.places = story.hosts.until_placed(list(story.places))
+    story.hosts.verify_places(story.places)
+
+
+def shut_down_all(story):
+    """Hosts that shut down together pass no guests around."""
+    since_s = time.monotonic()
+    story.hosts.shut_down()
+    for name, host in story.places.items():
+        assert {line.host for line in story.hosts.lines_since(name, since_s)} == {host.name}
 
 
 def spread(story, **wanted):
@@ -170,7 +205,9 @@ def test_each_guest_has_its_own_place(lab):
         spread(story, mail=second)
         cut_power(story, story.owner())
         assert_grown(story, "db")
-        hosts.shut_down()
+        back_up(story, "web")
+        restart_services(story, story.places["web"])
+        shut_down_all(story)
 
     for title, guests_s, plain_s in story.pauses_s:
         assert guests_s <= max(PAUSE_RATIO_MAX * plain_s, JITTER_S), title
