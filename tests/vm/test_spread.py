@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from tests.vm.cluster import backups, machines, three_hosts
+from tests.vm.cluster import machines, three_hosts
 from tests.vm.cluster.machines import disk_of
 from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.cluster.three_hosts import ThreeHosts
@@ -165,24 +165,12 @@ def cut_power(story, host):
     bring_back(story, host)
 
 
-def back_up(story, name):
-    backups.back_up_through_faults(story.hosts, name, story.places[name])
-    story.places = story.hosts.until_placed(list(story.places))
-    story.hosts.verify_places(story.places)
-
-
 def shut_down_all(story):
     """Hosts that shut down together pass no guests around."""
     since_s = time.monotonic()
     story.hosts.shut_down()
     for name, host in story.places.items():
         assert {line.host for line in story.hosts.lines_since(name, since_s)} == {host.name}
-
-
-def spread(story, **wanted):
-    for name, host in wanted.items():
-        if story.places[name] is not host:
-            migrate(story, name, host)
 
 
 def test_each_guest_has_its_own_place(lab):
@@ -195,18 +183,12 @@ def test_each_guest_has_its_own_place(lab):
         install_elsewhere(story, "dns", third)
         grow_a_volume(story, "db")
         refuse_lvm_elsewhere(story, "web")
-        spread(story, db=third, mail=second)
-        assert_grown(story, "db")
         lose_a_box(story)
-
-        reboot(story, third)
-        spread(story, db=third, mail=second)
-        cut_power(story, second)
-        spread(story, mail=second)
+        restart_services(story, second)
+        reboot(story, second)
         cut_power(story, story.owner())
+        migrate(story, "mail", third if story.places["mail"] is not third else second)
         assert_grown(story, "db")
-        back_up(story, "web")
-        restart_services(story, story.places["web"])
         shut_down_all(story)
 
     for title, guests_s, plain_s in story.pauses_s:

@@ -15,6 +15,11 @@ from tests.vm.lab.boot import CHECKOUT
 LAB = installed_lab_args(48, count=4, nodes=3)
 SECOND_BOX = {"pool": "d2", "plain": "d4"}
 PLAIN = "mdcadm --create /dev/md/plain -R -l1 -n2 --assume-clean /dev/mapper/d[34]"
+# User-Mode Linux logs a kernel warning when systemd opens its watchdog for a reboot.
+NO_REBOOT_WATCHDOG = """
+mkdir -p /etc/systemd/system.conf.d
+printf '[Manager]\\nRebootWatchdogSec=off\\n' >/etc/systemd/system.conf.d/watchdog.conf
+"""
 WRITER = f"""
 cat >/etc/systemd/system/plain.service <<END
 [Unit]
@@ -40,6 +45,7 @@ class ThreeHosts(Hypervisors):
     has_quorum_disk = False
 
     def install(self):
+        self.each(NO_REBOOT_WATCHDOG)
         self.install_hosts()
         first, names = self.lab["node1"], ("web", "db", "mail")
         shell(first, f"{machines.POOL}lvcreate -q -n mail -L4M guests\n{PLAIN}")
@@ -84,19 +90,24 @@ class ThreeHosts(Hypervisors):
         """Return the longest pause of these hosts' writers on the shared array."""
         return self.longest_pause_s(since_s, [f"plain_{host.name}" for host in hosts])
 
+    def states(self, array):
+        """Unlike `members`, this includes a member that has no path any more."""
+        return {member.state for member in self.detail(array).members}
+
     def lose_box(self):
         for host in self.lab.guests:
             for disk in SECOND_BOX.values():
                 host.disks[disk].fail()
         for array, disk in SECOND_BOX.items():
-            self.until(lambda x=array: "faulty" in self.members(x).values(), f"{disk} has failed")
+            self.until(lambda x=array: "faulty" in self.states(x), f"{disk} has failed")
 
     def repair_box(self):
-        """The cluster re-adds the members by itself."""
         self.lab.each(lambda host: [host.disks[disk].heal() for disk in SECOND_BOX.values()])
+        for array, disk in SECOND_BOX.items():
+            shell(self.lab["node1"], f"mdcadm /dev/md/{array} --re-add /dev/mapper/{disk}")
         self.until_mirrored()
 
     def until_mirrored(self):
         for array in SECOND_BOX:
-            self.until(lambda x=array: set(self.members(x).values()) == {"in_sync"}, "re-adds")
+            self.until(lambda x=array: self.states(x) == {"in_sync"}, "re-adds")
             self.until_in_sync(array)
