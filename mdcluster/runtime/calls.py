@@ -34,7 +34,7 @@ from mdcluster.failover.model.guests import (
     PowerRequest,
     PreparedGuests,
 )
-from mdcluster.failover.model.questions import Move
+from mdcluster.failover.model.questions import WholeMove
 from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime.remote import ArgumentFormat, RemoteCall
@@ -149,7 +149,7 @@ FAILOVER_USERS: Final = RemoteCall("failover_users", _WORD, TEXTS)
 """The users of the arrays of the failover with this key, besides its services."""
 FAILOVER_MIGRATION_CHECK: Final = RemoteCall(
     "failover_migration_check",
-    ArgumentFormat[Move](lambda text: Move(*text.partition("/")[::2]), "/".join),
+    ArgumentFormat[WholeMove](lambda text: WholeMove(*text.partition("/")[::2]), "/".join),
     FINDING,
 )
 

@@ -61,7 +61,9 @@ class Pool:
     def may_start(self, guest):
         share = self.share
         is_unlisted = guest not in (*share.moving, *share.foreign)
-        return guest in share.placed or (share.is_owner and is_unlisted)
+        return guest in share.placed or (
+            share.is_owner and is_unlisted and self.duty is not Duty.YIELD
+        )
 
 
 def _share_of(order, guests):

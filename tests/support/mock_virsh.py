@@ -777,6 +777,8 @@ def run_migration(name, live, xml, options):
 
     if running_pid(name) != pid:
         raise Refusal("operation failed: domain is no longer running")
+    # After a failed migration, the guest may have noted its memory once more before it went on.
+    remove(f"mock/{name}.{pid}.halted")
     set_state(name, PAUSED, FOR_MIGRATION)
     try:
         while not exists(f"mock/{name}.{pid}.halted") and pid_of(ROOT, name) == pid:
@@ -791,7 +793,6 @@ def run_migration(name, live, xml, options):
             raise Refusal("End of file while reading data: Input/output error")
     except Refusal:
         if pid_of(ROOT, name) == pid:
-            remove(f"mock/{name}.{pid}.halted")
             set_state(name, RUNNING, 6)
         raise
     if "undefinesource" in options:

@@ -64,7 +64,8 @@ class Move:
 class Share:
     """A holder's part of the guests, while other hosts may have the failover's arrays too.
 
-    Each guest is in at most one list, by its UUID. A guest in none belongs to the owner.
+    Each guest is in at most one list, by its UUID. A guest in none belongs to the owner, unless
+    that yields.
     """
 
     owner: str

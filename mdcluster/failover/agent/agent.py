@@ -39,7 +39,7 @@ from mdcluster.failover.model.questions import (
     PROBLEMS,
     TRANSIENT,
     GuestsMove,
-    Move,
+    WholeMove,
 )
 from mdcluster.failover.model.records import (
     HostSetup,
@@ -294,7 +294,7 @@ class Agent:
         runs = [x for x in self._live_runs if x.progress.job.group == failover]
         return await runs[0].other_users() if runs else []
 
-    async def _migration_obstacle(self, move: Move) -> str | None:
+    async def _migration_obstacle(self, move: WholeMove) -> str | None:
         if (run := self._runs.get(move.failover)) is None or run.is_down:
             return None
         if obstacle := run.volumes.sharing_obstacle():

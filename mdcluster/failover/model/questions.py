@@ -27,7 +27,7 @@ class Question[A, R]:
         return self.answer.write(await handler(self.request.read(request)))
 
 
-class Move(NamedTuple):
+class WholeMove(NamedTuple):
     failover: str  # its key
     peer: str  # the name of the node to which the guests would migrate
 
@@ -44,10 +44,10 @@ def _keyed_question[A, R](
     return Question(key, keyed(key, argument), keyed(key, answer))
 
 
-def _read_move(raw: object) -> Move:
-    if len(words := TEXTS.read(raw)) != len(Move._fields):
+def _read_move(raw: object) -> WholeMove:
+    if len(words := TEXTS.read(raw)) != len(WholeMove._fields):
         raise ProtocolError("expected a failover and a node")
-    return Move(*words)
+    return WholeMove(*words)
 
 
 _SPEC: Final = record(Spec)
@@ -61,7 +61,7 @@ FATAL_PROBLEMS: Final[Question[Spec, list[str]]] = Question(
 """The problems that would make a failover's start fail."""
 ADDRESS_CLAIMS: Final[Question[Spec, list[str]]] = _keyed_question("claims", _SPEC, TEXTS)
 """The other hosts that use a failover's addresses."""
-MIGRATION_OBSTACLE: Final[Question[Move, str | None]] = _keyed_question(
+MIGRATION_OBSTACLE: Final[Question[WholeMove, str | None]] = _keyed_question(
     "migration", JsonFormat(_read_move, list), FINDING
 )
 """Why a failover's guests could not all migrate to a node, while they have no places."""

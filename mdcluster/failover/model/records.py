@@ -182,11 +182,16 @@ class Assignment(NamedTuple):
         return not (self.is_placed(uuid) or self.is_moving(uuid))
 
     def is_placed(self, uuid: str) -> bool:
-        """Whether this host, and no other, may start the guest."""
+        """Whether this host, and no other, may start the guest.
+
+        An owner that yields may have a successor already, whose new guests are in no list yet.
+        """
         if (share := self.share) is None:
             return self.is_owner
         is_unlisted = uuid not in share.moving and uuid not in share.foreign
-        return uuid in share.placed or (share.is_owner and is_unlisted)
+        return uuid in share.placed or (
+            share.is_owner and is_unlisted and self.duty is not Duty.YIELD
+        )
 
 
 class Job(NamedTuple):

@@ -27,7 +27,7 @@ from mdcluster.failover.model.differences import difference
 from mdcluster.failover.model.guests import MoveCheck, MoveOutlook, PowerRequest
 from mdcluster.failover.model.layout import source_of
 from mdcluster.failover.model.names import full_unit_name
-from mdcluster.failover.model.questions import GuestsMove, Move, Question
+from mdcluster.failover.model.questions import GuestsMove, Question, WholeMove
 from mdcluster.failover.model.records import (
     Assignment,
     HostSetup,
@@ -472,7 +472,7 @@ class AgentLink:
         statuses = self._observed.statuses if self._observed else ()
         return next((one for one in statuses if one.group == key), None)
 
-    async def _on_migration_check(self, caller: NodeId, move: Move) -> str | None:
+    async def _on_migration_check(self, caller: NodeId, move: WholeMove) -> str | None:
         self._require_voters(caller, move.peer)
         return await self._ask_within(questions.MIGRATION_OBSTACLE, move, MIGRATION_CHECK_TIMEOUT_S)
 

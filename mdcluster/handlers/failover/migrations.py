@@ -18,7 +18,7 @@ from mdcluster.core.rules.failover.guests import guest_names, guest_notes, has_g
 from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.model.guests import MoveCheck, MoveOutlook
-from mdcluster.failover.model.questions import Move
+from mdcluster.failover.model.questions import WholeMove
 from mdcluster.runtime.calls import (
     FAILOVER_MIGRATION_CHECK,
     GUESTS_ARRIVAL,
@@ -213,7 +213,7 @@ class MoveChecker:
         async def of_target(target: Voter) -> Prospect:
             check = MoveCheck.of(failover, self._name_of(owner), target.name, guest_names(failover))
             sending, lack, arrival = await asyncio.gather(
-                self._ask(owner, FAILOVER_MIGRATION_CHECK, Move(failover.key, target.name)),
+                self._ask(owner, FAILOVER_MIGRATION_CHECK, WholeMove(failover.key, target.name)),
                 self._ask(target.node, GUESTS_ARRIVAL_CHECK, failover.key),
                 self._ask(target.node, GUESTS_ARRIVAL, check),
             )

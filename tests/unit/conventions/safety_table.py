@@ -688,6 +688,8 @@ RISKS: dict[str, Fault | Declared] = {
     "Somebody reaches the cluster's port": Fault("Beyond a flood, that needs a stolen key."),
     "Hosts use a shared array without a lock manager": Declared(
         "A shared array states that its software keeps the hosts apart, as on any shared disk."),
+    "You shrink the volume of a guest on another host": Declared(
+        "lvreduce asks whether the data of an open volume may be destroyed."),
     "You give an exclusive array a second owner": Declared(
         "--migrate states that the administrator keeps the two hosts apart."),
 }

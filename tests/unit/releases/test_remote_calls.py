@@ -25,7 +25,7 @@ from mdcluster.failover.model.guests import (
     PowerRequest,
     PreparedGuests,
 )
-from mdcluster.failover.model.questions import Move, Question
+from mdcluster.failover.model.questions import Question, WholeMove
 from mdcluster.failover.model.records import Mailbox, Spec, Transient, json_line
 from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.handlers.failover import set_exchange
@@ -103,7 +103,7 @@ EXCHANGES = [
         IN_OLD_CODE,
     ),
     (calls.FAILOVER_USERS, "r", "r", ["sh"], '["sh"]'),
-    (calls.FAILOVER_MIGRATION_CHECK, Move("r", "b"), "r/b", None, '""'),
+    (calls.FAILOVER_MIGRATION_CHECK, WholeMove("r", "b"), "r/b", None, '""'),
     (calls.GUESTS_ARRIVAL_CHECK, "r", "r", "no memory", '"no memory"'),
     (set_exchange.GUESTS_OFFER, OfferRequest("r", "", "d.7"), "r//d.7", OFFER, IN_OLD_CODE),
     (set_exchange.GUESTS_OFFER, OfferRequest("r", "d", "."), "r/d/.", Offer(), IN_OLD_CODE),
@@ -177,7 +177,7 @@ QUESTIONS = [
     (questions.PROBLEMS, SPEC, SPEC_TEXT, None),
     (questions.FATAL_PROBLEMS, SPEC, SPEC_TEXT[:-1] + ', "only_fatal": true}', None),
     (questions.ADDRESS_CLAIMS, SPEC, f'{{"claims": {SPEC_TEXT}}}', [[]]),
-    (questions.MIGRATION_OBSTACLE, Move("r", "b"), '{"migration": ["r", "b"]}', [None]),
+    (questions.MIGRATION_OBSTACLE, WholeMove("r", "b"), '{"migration": ["r", "b"]}', [None]),
     (questions.OTHER_USERS, "r", '{"users": "r"}', [[]]),
     (questions.TRANSIENT, "r", '{"transient": "r"}', [Transient()]),
 ]

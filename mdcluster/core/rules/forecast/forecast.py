@@ -37,7 +37,7 @@ from mdcluster.core.rules.forecast.outcomes import (
     OutcomeCause,
     Verdict,
 )
-from mdcluster.core.rules.forecast.restarts import Pools, Restarts
+from mdcluster.core.rules.forecast.restarts import GuestPlacement, Restarts
 from mdcluster.core.rules.forecast.successor import (
     Succession,
     Takeover,
@@ -229,7 +229,7 @@ class _Future:
         self._term = term
         self._fences = Fences(index, loss, term)
         self._stranded = _stranded_owners(index, term.side)
-        self._pools = Pools(index, term.side.nodes)
+        self._pools = GuestPlacement(index, term.side.nodes)
         self._loses_quorum = not quorum.outlasts(index, loss, term.side, self._stranded.keys())
 
     def outcomes(self, states: list[ArrayState]) -> list[Outcome] | OutcomeCause:

@@ -33,7 +33,7 @@ class Restarts(NamedTuple):
         return tuple(sorted({x.node for x in self.guests if x.fate is not GuestFate.STAYS}))
 
 
-class Pools:
+class GuestPlacement:
     """The places of all failovers' guests after a loss that leaves the nodes in `survivors`."""
 
     def __init__(self, index: Index, survivors: Collection[str]) -> None:

@@ -359,6 +359,15 @@ async def test_a_start_program_anchors_the_guests_and_keeps_the_owners_role(spre
     assert a.note("web").is_anchored and "web must stay on the owner" in a.progress.duty.error
 
 
+async def test_a_yielding_owner_leaves_its_successors_new_guest_alone(spread):
+    """The order of a has not changed since b has become the owner and installed db."""
+    a, _ = spread
+    own = tuple(map(guest_uuid, ("web", "mail")))
+    a.assign(2, Duty.YIELD, "b", Share("a", own, is_owner=True))
+    await poll(a)
+    assert a.virsh("start", "db", check=False).returncode and not a.pid("db")
+
+
 async def test_the_hosts_memory_does_not_change_with_its_failovers_guests(spread):
     a, _ = spread
     a.set_memory(mib=1000)
