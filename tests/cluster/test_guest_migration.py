@@ -49,7 +49,7 @@ def test_a_drain_migrates_the_guests_and_a_cold_move_restarts_them(cluster):
     a.set_state("web", "enrolled")
     a.virsh("shutdown", "mail")
     cluster.until_states(web="running", mail="off", db="running")
-    assert "the guests of r migrate from a" in cluster.command("--drain", "a", "--dry-run")
+    assert "migrate from a: web, db" in cluster.command("--drain", "a", "--dry-run")
 
     assert "running on b" in cluster.command("--drain", "a")
     assert cluster.running() == {"web": "b", "db": "b"}
