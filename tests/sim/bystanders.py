@@ -103,6 +103,8 @@ class Bystanders(Migrations):
 
     def _on_record(self):
         super()._on_record()
+        # No takeover starts a guest that is off. Where a user starts it later is no rule's choice.
+        self._refugees -= {guest for group in self.groups for guest in off_guests(group)}
         if self._refugees:
             self._least_mib &= self._loads_mib(without=self._refugees)
             self._most_mib |= self._loads_mib()

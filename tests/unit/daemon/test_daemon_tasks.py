@@ -31,6 +31,8 @@ STARTED_WITHOUT_HELPER = {
     "daemon/trials/finder.py:renew": "it only waits, and ends with its starter",
     "daemon/trials/periodic.py:start": "it logs its crash, and the forecast becomes unknown",
     "mdcluster/failover/guests/part.py:stop": AWAITED,
+    "mdcluster/failover/guests/part.py:_send": AWAITED,
+    "mdcluster/failover/parts/volumes.py:watch": AWAITED,
     "daemon/service.py:_until_stopped": "it only waits for an event",
     "mdcluster/control/server.py:_answer": "it sends the keepalives of one request",
     "mdcluster/control/server.py:_receive": CONNECTION,
