@@ -41,7 +41,21 @@ def test_each_guest_moves_stops_and_starts_on_its_own(cluster):
     cluster.until_states(web="running", db="off")
     cluster.command("--failover-resume", "db")
     cluster.until_placed(web="a", db="b")
+
+    cluster.command("--failover", "r", "--guest=web")
+    cluster.command("--failover-stop", "db")
+    cluster.command("--failover", "r", "--guest=db,web")
+    assert cluster.running() == {"web": "a", "db": "b"}
     assert a.pid("web") == web
+
+
+def test_a_holder_without_libvirt_gets_no_guest_and_holds_up_no_command(cluster):
+    cluster.libvirt["a"].switch("stopped")
+    cluster.libvirt["c"].set_memory(mib=1024)
+    cluster.until_states(web="unwatched", db="running")
+    cluster["b"].kill()
+    cluster.until(lambda: cluster.running() == {"web": "a", "db": "c"}, "db restarts on c")
+    cluster.command("--failover-move", "db", "c")
 
 
 @pytest.mark.parametrize(("lost", "guest", "other"), [("a", "web", "db"), ("b", "db", "web")])

@@ -364,6 +364,11 @@ class GuestStatus:
     def has_failed_to_start(self) -> bool:
         return self.state is GuestState.UNSTARTED and self.substate is None
 
+    @property
+    def is_unwatched(self) -> bool:
+        """Whether libvirt does not answer on the guest's host."""
+        return self.substate in (GuestSubstate.UNWATCHED, GuestSubstate.ENDED)
+
 
 @dataclass(frozen=True, slots=True)
 class ServiceStatus:
@@ -387,6 +392,12 @@ class ServiceStatus:
     duty_error: Text = added("", since=9, optional=True)  # why it cannot send or receive
     pool: tuple[str, ...] | None = added(None, since=10, optional=True)  # None if not known yet
     facts: tuple[GuestFacts, ...] | None = added(None, since=10, optional=True)  # as in `pool`
+
+    @property
+    def is_unwatched(self) -> bool:
+        """Whether the host's agent, or its libvirt, does not answer. It then starts no guest."""
+        has_outage = self.state is ServiceState.STARTING and bool(self.detail)
+        return has_outage or any(one.is_unwatched for one in self.guests)
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,6 +62,9 @@ class Goal:
     def _runs_as_asked(self, info: FailoverInfo) -> bool:
         if info.state != Stage.RUNNING or info.target:
             return False
+        is_starting = any(one.state == Stage.STARTING for one in info.guests)
+        if is_starting and self.verb is Verb.FAILOVER_RESUME:  # on a holder other than the owner
+            return False
         if info.migration and self.verb in (Verb.DRAIN, Verb.FAILOVER_MOVE):
             if info.migration == Phase.SPLIT and info.failed_move:
                 cause = f"the guests of {info.name} are split between {info.owner} and {info.peer}"

@@ -26,7 +26,8 @@ async def failed_starts(
     """Wait until this holder has confirmed the failover's turn, and has tried to start those of the
     guests in `moved` that it has. Return the ones that did not start.
 
-    Raise `TimeoutError` if that takes too long. A holder that fails meanwhile ends the wait.
+    Raise `TimeoutError` if that takes too long. A holder that fails meanwhile ends the wait, and so
+    does one whose libvirt does not answer.
     """
     names = {*moved} & {*places.guests_on(failover, node)}
     deadline_s = time.monotonic() + TIMEOUT_S
@@ -35,13 +36,16 @@ async def failed_starts(
             status = await calls.call(node, FAILOVER_STATUS, failover.key, _CALL_TIMEOUT_S)
         except MdclusterError:
             return []
-        if status is None or status.state not in (ServiceState.STARTING, ServiceState.UP):
+        if status is None:
             return []
         guests = [one for one in status.guests if one.name in names]
+        failed = [one for one in guests if one.has_failed_to_start]
+        if status.is_unwatched or status.state not in (ServiceState.STARTING, ServiceState.UP):
+            return failed
         tried = {x.name for x in guests if x.state is not GuestState.UNSTARTED or not x.substate}
         # A later move may have taken a guest away again.
         awaited = names if status.turn == failover.turn else {one.name for one in guests}
         if status.turn >= failover.turn and awaited & {*(status.pool or ())} <= tried:
-            return [one for one in guests if one.has_failed_to_start]
+            return failed
         await asyncio.sleep(_POLL_S)
     raise TimeoutError

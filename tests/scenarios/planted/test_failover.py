@@ -11,6 +11,7 @@ from mdcluster.core.rules.failover import guests, holders, moves, nesting, place
 from mdcluster.core.rules.failover import lifecycle as rules
 from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
+from mdcluster.core.rules.failover.observations import Holder
 from mdcluster.core.writer.commit.superblock_writes import SuperblockWrites
 from mdcluster.core.writer.failover import reconciler, storage_watch
 from mdcluster.core.writer.failover.reconciler import FailoverReconciler
@@ -99,6 +100,7 @@ BUGS = {
     "a_dead_host_keeps_its_move": (moves, "_ended", lambda group, *_, **__: group, "places-faults"),
     "a_stale_copy_is_kept": (GuestHost, "kill_arrivals", lambda *_: None, "places-failed-move"),
     "a_failed_move_is_silent": (moves, "given_up", lambda group, _: group, "places-failed-move"),
+    "guests_wait_for_a_stuck_holder": (Holder, "is_stuck", False, "places-stuck"),
     "an_anchor_holds_nothing": (planning, "_is_bound", lambda _: False, "places-anchored"),
     "a_refusal_to_yield_is_ignored": (moves, "duty_error", lambda *_: None, "places-owner"),
     "a_new_share_has_no_new_turn": (places, "with_turn", lambda _, after: after, "places-owner"),

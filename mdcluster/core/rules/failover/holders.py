@@ -28,7 +28,7 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.places import GuestPlace, MovePhase
 from mdcluster.core.rules.failover import guests, moves, places, planning, room, wishes
 from mdcluster.core.rules.failover import retries as policy
-from mdcluster.core.rules.failover.lifecycle import clipped
+from mdcluster.core.rules.failover.lifecycle import Arrays, clipped, revised, with_config
 from mdcluster.core.rules.failover.observations import Fate, Holder, Scene, with_reports
 from mdcluster.core.rules.failover.remembered import without_failed_start
 
@@ -46,7 +46,7 @@ def next_step(before: Failover, scene: Scene) -> Failover:
     # The scene's free memory does not know of the places that this step has given.
     if places.with_turn(before, failover) == failover:
         failover = planning.with_next_move(failover, scene)
-    return places.with_turn(before, _without_idle_holders(failover))
+    return places.with_turn(before, _without_idle_holders(failover, scene))
 
 
 def with_first_places(failover: Failover, scene: Scene) -> Failover:
@@ -57,6 +57,24 @@ def with_first_places(failover: Failover, scene: Scene) -> Failover:
         return failover
     stranded = places.with_places(failover, lambda one: replace(one, is_stranded=True))
     return places.with_turn(failover, _with_new_places(stranded, scene))
+
+
+def after_change(failover: Failover, scene: Scene, arrays: Arrays) -> Failover:
+    """End a change of the guests' order once all holders have reported on it. If one of them has
+    undone it, so do the others."""
+    assert failover.former_services is not None
+    error = ""
+    for node, one in places.holdings_by_node(failover).items():
+        if places.is_live(one.ownership) and one.ownership.revision:
+            status = scene.holder(node).status
+            if status is None or status.revision != one.ownership.revision:
+                return failover
+            error = error or status.change_error
+    ended = replace(failover, former_services=None, failed_change=clipped(error))
+    if not error:
+        return ended
+    undone = with_config(ended, replace(failover.config, services=failover.former_services))
+    return revised(undone, arrays) or failover
 
 
 def is_due_for_arrays(failover: Failover, node: NodeId) -> bool:
@@ -121,13 +139,25 @@ def _is_in_use(failover: Failover, node: NodeId) -> bool:
     return is_moving or bool(places.guests_on(failover, node))
 
 
-def _without_idle_holders(failover: Failover) -> Failover:
-    """Dismiss each holder that has no guest, and each new one that no owner is left to serve."""
+def _takes_holders(failover: Failover, scene: Scene) -> bool:
+    """If the owner has ended without an heir, the failover starts afresh once all holders are gone.
+
+    The guests must not wait for one that cannot leave, so a new holder then becomes the heir.
+    """
     assert failover.ownership is not None
-    has_owner = failover.ownership.stage is not Stage.RELEASING
+    leaving = (x.ownership for x in failover.holdings if not places.is_live(x.ownership))
+    return failover.ownership.stage is not Stage.RELEASING or any(
+        scene.holder(one.owner.node).is_stuck for one in leaving
+    )
+
+
+def _without_idle_holders(failover: Failover, scene: Scene) -> Failover:
+    """Dismiss each holder that has no guest, and each new one that no owner is left to serve."""
+    takes_holders = _takes_holders(failover, scene)
     for one in failover.holdings:
         node, has_arrays = one.ownership.owner.node, bool(one.ownership.join_epochs)
-        is_needed = _is_in_use(failover, node) and (has_owner or has_arrays)
+        is_back = bool(one.ownership.restarts)  # It has never given the arrays up.
+        is_needed = _is_in_use(failover, node) and (takes_holders or has_arrays or is_back)
         if places.is_live(one.ownership) and not is_needed:
             stage = Stage.STOPPING if has_arrays else Stage.RELEASING
             failover = places.with_holding(failover, _in_stage(one, stage, Cause.COMMAND))
@@ -184,7 +214,7 @@ def _with_new_places(failover: Failover, scene: Scene) -> Failover:
     """Give each stranded guest a holder. The owner takes those that nobody else can."""
     assert failover.ownership is not None
     stranded = [one for one in failover.places or () if one.is_stranded]
-    if not stranded or failover.ownership.stage is Stage.RELEASING:
+    if not (stranded and _takes_holders(failover, scene)):
         return failover
     owner = scene.name_of(failover.ownership.owner.node)
     hosts = planning.hosts_for(failover, scene, first=owner)

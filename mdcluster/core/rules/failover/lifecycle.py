@@ -323,7 +323,7 @@ def settings_refusal(
     if refusal := _new_clash_refusal(cluster, old, config, arrays):
         return refusal
     if old and old.ownership and old.config.services != config.services:
-        return _live_change_refusal(cluster, old, _name_of(new.key, arrays))
+        return _live_change_refusal(cluster, old, config.services, _name_of(new.key, arrays))
     return None
 
 
@@ -369,9 +369,11 @@ def _configure(cluster: ClusterState, config: FailoverConfig, arrays: Arrays) ->
     return Refusal(Code.CONFLICT, cause, f"activate it on {owner}, and repeat the command")
 
 
-def _live_change_refusal(cluster: ClusterState, failover: Failover, name: str) -> Refusal | None:
-    """Return why the services of this failover, which has an owner, cannot change at present, or
-    None if they can. `name` is the failover's name for the message."""
+def _live_change_refusal(
+    cluster: ClusterState, failover: Failover, services: Services, name: str
+) -> Refusal | None:
+    """Return why this failover, which has an owner, cannot change to `services` at present, or
+    None if it can. `name` is the failover's name for the message."""
     assert failover.ownership is not None
     stop_first = run_first("--failover-stop", name)
     is_wanted = failover.mode in (Mode.AUTOMATIC, Mode.SUSPENDED)
@@ -379,10 +381,12 @@ def _live_change_refusal(cluster: ClusterState, failover: Failover, name: str) -
         cause = f"the services of {name} cannot change while they are starting or stopping"
         hint = "wait for that" if has_guests(failover) else Hint("wait for that, or ", stop_first)
         return Refusal(Code.CONFLICT, cause, hint)
-    if failover.migration:
+    if failover.migration or failover.move:
         return Refusal(Code.BUSY, f"{name} is being migrated", "try again afterwards")
-    if places.is_spread(failover):
-        cause = f"the services of {name} cannot change while several hosts have its guests"
+    old = failover.config.services
+    is_only_order = replace(services, guests=old.guests, libvirt=old.libvirt) == old
+    if places.is_spread(failover) and not is_only_order:
+        cause = f"only the order of the guests can change while several hosts have those of {name}"
         return Refusal(Code.CONFLICT, cause, run_first("--failover-move", name, NODE))
     if failover.former_services:
         return Refusal(Code.BUSY, f"{name} is still being changed", "try again afterwards")
@@ -393,7 +397,7 @@ def _live_change_refusal(cluster: ClusterState, failover: Failover, name: str) -
 
 
 def revised(failover: Failover, arrays: Arrays) -> Failover | None:
-    """Return the failover with a new revision, which makes its owner change to the recorded
+    """Return the failover with a new revision, which makes its holders change to the recorded
     services.
 
     Return None if the owner lacks one of the failover's arrays, or has activated the first one
@@ -404,8 +408,11 @@ def revised(failover: Failover, arrays: Arrays) -> Failover | None:
     epochs = tuple(join_epoch_of(arrays.get(array), ownership.owner) for array in failover.arrays)
     if not all(epochs) or epochs[0] != ownership.join_epochs[0]:
         return None
-    ownership = replace(ownership, join_epochs=epochs, revision=ownership.revision + 1)
-    return replace(failover, ownership=ownership)
+    failover = replace(failover, ownership=replace(ownership, join_epochs=epochs))
+    for one in places.holdings_by_node(failover).values():
+        run = replace(one.ownership, revision=one.ownership.revision + 1)
+        failover = places.with_holding(failover, replace(one, ownership=run))
+    return failover
 
 
 def with_config(failover: Failover, config: FailoverConfig) -> Failover:

@@ -67,9 +67,13 @@ def owners_wish(failover: Failover, scene: Scene) -> str | None:
 
 
 def with_holder(failover: Failover, node: Incarnation) -> Failover:
-    if node.node in places.holdings_by_node(failover):
+    """A holder that could not leave begins a new run, with the arrays that it still has."""
+    if (former := places.holdings_by_node(failover).get(node.node)) is None:
+        return places.with_holding(failover, Holding(Ownership(node, (), Stage.STARTING)))
+    if former.ownership.stage is not Stage.RELEASING:
         return failover
-    return places.with_holding(failover, Holding(Ownership(node, (), Stage.STARTING)))
+    run = Ownership(node, (), Stage.STARTING, failover.restarts + 1)
+    return places.with_holding(replace(failover, restarts=run.restarts), Holding(run))
 
 
 def begun(failover: Failover, move: Move, target: Incarnation, uuids: Collection[str]) -> Failover:
@@ -234,6 +238,11 @@ def _is_wanted(failover: Failover, move: Move, scene: Scene) -> bool:
         return False
     if move.takes_ownership:
         return owners_wish(failover, scene) in ("", name)
-    moving = (one for one in failover.places or () if one.is_moving and name not in one.tried)
     wanted = (Wish("", move.is_cold), Wish(name, move.is_cold))
-    return any(wish_of(failover, one, scene) in wanted for one in moving)
+    are_wanted = [
+        name not in one.tried and wish_of(failover, one, scene) in wanted
+        for one in failover.places or ()
+        if one.is_moving
+    ]
+    # A migration that was called off might never end. The other guests then get a new move.
+    return any(are_wanted) and (move.is_cold or all(are_wanted))

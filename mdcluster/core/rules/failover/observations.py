@@ -33,6 +33,11 @@ class Holder:
     def has_failed(self) -> bool:
         return self.status is not None and self.status.state is ServiceState.FAILED
 
+    @property
+    def is_stuck(self) -> bool:
+        """Whether a holder that is leaving cannot stop its services, or deactivate an array."""
+        return bool(self.problem or (self.status and self.status.state is ServiceState.STUCK))
+
 
 @dataclass(frozen=True, slots=True)
 class Scene:

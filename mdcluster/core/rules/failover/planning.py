@@ -7,7 +7,7 @@ owner can have. So it moves only with that role, and keeps the role in place whi
 from collections.abc import Mapping
 from dataclasses import replace
 
-from mdcluster.core.model.failover import Failover, Mode
+from mdcluster.core.model.failover import Cause, Failover, Mode, Stage
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.places import GuestPlace, Move
 from mdcluster.core.rules.failover import guests, moves, places, room
@@ -16,12 +16,28 @@ from mdcluster.core.rules.failover.observations import Scene
 
 
 def hosts_for(failover: Failover, scene: Scene, first: str = "") -> room.Hosts:
-    """Return the nodes that can get guests now. A holder that is leaving must finish that first."""
+    """Return the nodes that can get guests now.
+
+    A holder that is leaving must finish that first, unless it merely cannot deactivate an array.
+    """
     holdings = places.holdings_by_node(failover)
     live = {one.ownership.owner for one in holdings.values() if places.is_live(one.ownership)}
-    usable = [x for x, node in scene.ready.items() if node in live or node.node not in holdings]
+    able = {one for one in live if not _lacks_libvirt(failover, one.node, scene)} | {
+        one.ownership.owner
+        for one in failover.holdings
+        if (one.ownership.stage, one.cause) == (Stage.RELEASING, Cause.COMMAND)
+        if scene.holder(one.ownership.owner.node).problem
+    }
+    usable = [x for x, node in scene.ready.items() if node in able or node.node not in holdings]
     holders = [name for name in usable if scene.ready[name] in live]
     return room.Hosts({x: scene.free_mib[x] for x in usable}, holders, first, scene.doubted)
+
+
+def _lacks_libvirt(failover: Failover, node: NodeId, scene: Scene) -> bool:
+    """Such a holder neither starts a guest nor fails, so the guest would wait there."""
+    notes, status = guests.guest_notes(failover), scene.holder(node).status
+    own = (notes[name] for name in places.guests_on(failover, node) if name in notes)
+    return status.is_unwatched if status else any(one.is_unwatched for one in own)
 
 
 def with_next_move(failover: Failover, scene: Scene) -> Failover:
@@ -130,7 +146,7 @@ def _may_get_better(failover: Failover, scene: Scene) -> bool:
     """Return whether a node is about to get ready, as a leaving holder is."""
     leaving = (x.ownership.owner for x in failover.holdings if not places.is_live(x.ownership))
     return scene.awaits_agents or any(
-        node in scene.ready.values() and not scene.holder(node.node).problem for node in leaving
+        node in scene.ready.values() and not scene.holder(node.node).is_stuck for node in leaving
     )
 
 

@@ -74,7 +74,7 @@ def assign(
             name in guest.tried,
             not fits(guest, name),
             is_new and (guest.uuid in off_uuids or not fits(guest, name)),
-            is_new and name in hosts.doubted,
+            name in hosts.doubted and (is_new or not (is_together and name == hosts.first)),
             name != (guest.target or guest.home),
             is_together and name != hosts.first,
             is_together and is_new,

@@ -168,6 +168,9 @@ class FailoverReconciler:
     def _states(self, failover: Failover) -> list[ArrayState]:
         return [state for array in failover.arrays if (state := self._state(array))]
 
+    def _held_states(self, failover: Failover) -> dict[ArrayId, ArrayState]:
+        return {array: one for array in failover.held_arrays if (one := self._state(array))}
+
     def _report_of(self, node: Incarnation) -> ServiceReport | None:
         sender, report = self._reports.get(node.node, (None, None))
         return report if sender == node else None
@@ -340,6 +343,8 @@ class FailoverReconciler:
                 after = replace(after, failed_starts=view.failed_starts)
         if failover.failures and self._age_ms(failover) >= FAILURES_EXPIRE_MS:
             after = rules.without_failures(after)
+        if failover.former_services:
+            after = holders.after_change(after, scene, self._held_states(failover))
         return holders.next_step(after, scene)
 
     def _observe(self, failover: Failover, holding: Ownership, progress: _Progress) -> Holder:
@@ -513,8 +518,8 @@ class FailoverReconciler:
             left = self._leave(failover, Stage.STOPPING, Cause.STORAGE_LOST)
             return replace(left, cause=Cause.STORAGE_LOST, problem=failover.problem)
         if status and failover.former_services:
-            held = {array: one for array in failover.held_arrays if (one := self._state(array))}
-            if (changed := policy.after_change(failover, status, held)) != failover:
+            changed = policy.after_change(failover, status, self._held_states(failover))
+            if changed != failover:
                 return changed
         if ownership.stage is Stage.STOPPING:
             return failover

@@ -165,3 +165,11 @@ def test_a_bidder_counts_the_guests_of_the_nodes_that_it_needs_for_a_quorum(writ
     given = replace(given, specs=tuple(replace(x, site=x.site or "west") for x in given.specs))
     found = fates(outcome(given, "east", LossKind.SITE_LINK))
     assert (found["c1"], found["d1"]) == ("stays c", "stays d")
+
+
+def test_a_takeover_avoids_a_holder_on_which_a_start_has_failed():
+    spread = pool(web=("a", 4000), db=("b", 1000), mail=("c", 1000))
+    spread = replace(spread, places=tuple(replace(x, home="b") for x in spread.places))
+    assert fates(outcome(situation(spread), "b"))["db"] == "restarts c"
+    spread = replace(spread, failed_starts=(model.Failure("c", "no bridge", guest_bits=0b10),))
+    assert fates(outcome(situation(spread), "b"))["db"] == "restarts a"
