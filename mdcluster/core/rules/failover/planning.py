@@ -12,7 +12,7 @@ from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.places import GuestPlace, Move
 from mdcluster.core.rules.failover import guests, moves, places, room
 from mdcluster.core.rules.failover.lifecycle import clipped, is_candidate
-from mdcluster.core.rules.failover.observations import Scene
+from mdcluster.core.rules.failover.observations import Scene, has_confirmed
 
 
 def hosts_for(failover: Failover, scene: Scene, first: str = "") -> room.Hosts:
@@ -69,6 +69,13 @@ def _running(failover: Failover) -> set[str]:
     return {one.uuid for name, one in named if name not in notes or notes[name].is_live}
 
 
+def _has_started(failover: Failover, node: NodeId, scene: Scene) -> bool:
+    """The record counts a guest as running as soon as it is placed, so it cannot tell this."""
+    status = scene.holder(node).status
+    is_up = places.holdings_by_node(failover)[node].ownership.stage is Stage.RUNNING
+    return is_up and (status is None or has_confirmed(failover, status))
+
+
 def _with_wishes_renewed(failover: Failover, scene: Scene) -> Failover:
     """Drop the wishes that have come true, and add one for each guest that cannot start where it
     is, but could elsewhere."""
@@ -86,7 +93,7 @@ def _with_wishes_renewed(failover: Failover, scene: Scene) -> Failover:
         if moves.wish_of(failover, place, scene):
             return place
         if place.uuid in running:
-            return replace(place, tried=())
+            return replace(place, tried=()) if _has_started(failover, node, scene) else place
         if place.is_anchored:
             may_return = name != owner and owner in hosts.free_mib and owner not in place.tried
             return replace(place, target=owner) if may_return else place
