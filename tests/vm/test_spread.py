@@ -1,7 +1,7 @@
 """Three hosts run four libvirt guests from one array, and each guest moves on its own.
 
 With pytest's `-s`, the lines `PAUSE` compare the guests that an event does not concern, the
-bystanders, with writers on a plain shared array.
+bystanders, with the same kind of guests on a plain shared array.
 """
 
 import time
@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from tests.vm.cluster import machines, three_hosts
+from tests.vm.cluster import backups, machines, three_hosts
 from tests.vm.cluster.machines import disk_of
 from tests.vm.cluster.recipes import LIMIT_S, shell
 from tests.vm.cluster.three_hosts import ThreeHosts
@@ -165,6 +165,37 @@ def cut_power(story, host):
     bring_back(story, host)
 
 
+def back_up_through_a_drain(story, name):
+    host = story.places[name]
+    leaving = story.guests_of(host)
+    script = backups.begin(story.hosts, host, name)
+    with story.event("a drain during a backup", moved=leaving):
+        backups.release_after_abort(host)
+        shell(host, f"mdcadm --drain {host.name}", limit_s=2 * LIMIT_S)
+        story.places |= story.hosts.until_placed(leaving)
+    assert story.owner() is not host and not story.guests_of(host)
+    assert script.wait(LIMIT_S) == 1 and "has no new backup" in script.output()
+    assert not shell(host, "ls /backup")
+    shell(host, f"mdcadm --undrain {host.name}")
+
+
+def back_up_through_a_takeover(story, name):
+    host = story.places[name]
+    if host is not story.owner():
+        shell(host, f"mdcadm --failover-move pool {host.name} --owner-only")
+    backups.begin(story.hosts, host, name)
+    cut_power(story, host)
+    assert shell(host, "ls /backup").split() == [f"{name}.partial-{host.name}"]
+
+
+def back_up_and_restore(story, name):
+    host = story.places[name]
+    with story.event("a backup"):
+        image = backups.complete(story.hosts, host, name)
+    backups.restore(story.hosts, host, name, image)
+    story.hosts.verify_places(story.places)
+
+
 def shut_down_all(story):
     """Hosts that shut down together pass no guests around."""
     since_s = time.monotonic()
@@ -186,7 +217,11 @@ def test_each_guest_has_its_own_place(lab):
         lose_a_box(story)
         restart_services(story, second)
         reboot(story, second)
-        cut_power(story, story.owner())
+        name = story.guests_of(story.owner())[0]
+        backups.prepare(hosts, story.places[name], name)
+        back_up_through_a_drain(story, name)
+        back_up_through_a_takeover(story, name)
+        back_up_and_restore(story, name)
         migrate(story, "mail", third if story.places["mail"] is not third else second)
         assert_grown(story, "db")
         shut_down_all(story)

@@ -43,13 +43,22 @@ class LibvirtFiles:
         Return None if libvirt's status file for the guest is missing or unreadable.
         """
         with suppress(GuestError, OSError):
-            return parse_domain(_read_text(self.root / _RUN_DIRECTORY / f"{guest}.xml"))
+            return parse_domain(self._status(guest))
         return None
 
     def has_block_job(self, guest: str) -> bool:
         """Return whether QEMU is copying, merging or backing up a disk of the running guest."""
-        status = _read_text(self.root / _RUN_DIRECTORY / f"{guest}.xml")
-        return "<blockjobs active='yes'" in status
+        return "<blockjobs active='yes'" in self._status(guest)
+
+    def has_push_backup(self, guest: str) -> bool:
+        """Return whether QEMU itself is writing a backup of the running guest.
+
+        A migration ends such a backup, since no client reads from it, and any host can repeat it.
+        """
+        return "<domainbackup mode='push'" in self._status(guest)
+
+    def _status(self, guest: str) -> str:
+        return _read_text(self.root / _RUN_DIRECTORY / f"{guest}.xml")
 
     def snapshots(self, guest: str) -> list[str]:
         """Return the names of the guest's snapshots of which libvirt has a record."""

@@ -31,7 +31,7 @@ def obstacles(files: LibvirtFiles, domain: Domain) -> Iterator[str]:
     """`domain` is from the guest's status file. This blocks."""
     name, uuid = domain.name, domain.uuid
     root = ElementTree.fromstring(domain.xml)
-    if files.has_block_job(name):
+    if files.has_block_job(name) and not files.has_push_backup(name):
         yield f"{name} has a block job or a backup; wait for its end"
     for snapshot in files.snapshots(name):
         cure = command("snapshot-delete", name, uuid, f"--snapshotname={snapshot}", "--metadata")

@@ -57,7 +57,7 @@ async def of_departure(
         read = partial(_running, files, own, spec)
         key = f"the running guests of {spec.name}"
         domains, of_files = await host.check_threads.run(key, _FILES_DEADLINE_MS, read)
-        found += [*of_files, *[one async for one in _jobs(here, domains)]]
+        found += [*of_files, *[one async for one in _jobs(here, files, domains)]]
         try:
             await there.states()
         except VirshError as error:
@@ -85,8 +85,12 @@ def _running(
     return domains, found
 
 
-async def _jobs(virsh: Virsh, domains: Sequence[Domain]) -> AsyncIterator[GuestObstacle]:
+async def _jobs(
+    virsh: Virsh, files: LibvirtFiles, domains: Sequence[Domain]
+) -> AsyncIterator[GuestObstacle]:
     for domain in domains:
+        if files.has_push_backup(domain.name):
+            continue
         try:
             job = job_of(await virsh.call("domjobinfo", "--domain", domain.uuid))
         except VirshError:

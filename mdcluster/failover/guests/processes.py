@@ -78,6 +78,11 @@ class QemuWatch:
     def is_running(self, guest: str) -> bool:
         return (qemu := self._qemu(guest)) is not None and qemu.is_alive
 
+    def has_push_backup(self, guest: str) -> bool:
+        with suppress(OSError):
+            return self._files.has_push_backup(guest) and self.is_running(guest)
+        return False
+
     def departure(self, guest: str) -> Departure:
         return Departure(self._files.log_file(guest), lambda: self.is_running(guest))
 

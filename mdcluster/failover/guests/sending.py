@@ -28,6 +28,7 @@ PROGRESS_PERIOD_S: Final = 5.0
 each new percentage."""
 RESUME_MS: Final = 30_000
 """How long the sender keeps trying to resume an arrived guest, which is paused meanwhile."""
+BACKUP_END_MS: Final = 60_000
 # Without --auto-converge, a guest that keeps changing its memory would never leave.
 _OPTIONS: Final = ("--live", "--suspend", "--p2p", "--tunnelled", "--auto-converge")
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
@@ -133,6 +134,7 @@ class GuestMigration:
         try:
             self._uuid = await self._virsh.uuid_of(self._guest)
             is_transient = self._guest in await self._virsh.uuids("--transient")
+            await self._end_backup(is_wanted)
         except VirshError as refusal:
             return MigrationResult(Place.HERE, f"{self._guest} did not migrate: {refusal}")
         options = options if is_transient else ("--persistent", *options)
@@ -190,6 +192,19 @@ class GuestMigration:
             return MigrationResult(Place.HERE)
         async with self._remote_shell() as shell:
             return await self._resume(shell)
+
+    async def _end_backup(self, is_wanted: Callable[[], bool]) -> None:
+        """libvirt migrates no guest during a backup. The abort waits for the I/O under way."""
+        if not self._processes.has_push_backup(self._guest):
+            return
+        with suppress(VirshError):  # The backup has just ended.
+            await self._virsh.call_on("domjobabort", self._guest)
+            log.warning("guest %s: its backup is aborted, so that it can migrate", self._guest)
+        deadline_ms = self._now_ms() + BACKUP_END_MS
+        while await self.job() is GuestJob.BACKUP:
+            if self._now_ms() >= deadline_ms or not is_wanted():
+                raise VirshError("its backup does not end; check the storage that it writes to")
+            await asyncio.sleep(POLL_S)
 
     async def _migrate(self, options: Sequence[str]) -> VirshError | None:
         words = "--domain", self._uuid, "--desturi", uri_of(self._peer), *_OPTIONS, *options

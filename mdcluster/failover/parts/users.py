@@ -30,8 +30,6 @@ log = logging.getLogger("mdcluster.daemon")
 
 SIGNAL_WAIT_S: Final = 3.0
 POLL_S: Final = 0.02
-BACKUP_SLICE: Final = "mdcluster-backup.slice"
-"""The programs in this slice can be repeated elsewhere, so no move is refused for them."""
 _ENGINE_COMMAND: Final = re.compile(r"\b(docker|podman|virsh|machinectl|lxc)\b")
 _GUEST_CGROUP: Final = re.compile(r"machine\.slice|docker(-\w+\.scope)?|lxc\.payload\..*")
 
@@ -67,9 +65,8 @@ class OtherUsers(ServicePart):
         after its services have stopped, and each of the failover's mounts that another mount
         covers."""
         listed = self._units if self._setup.has_systemd else ()
-        ignored = {AGENT_UNIT, BACKUP_SLICE, *listed}
         # Every move waits for this answer, so systemd is asked only about what has been found.
-        if users := _outside(await asyncio.to_thread(self._processes), ignored):
+        if users := _outside(await asyncio.to_thread(self._processes), {AGENT_UNIT, *listed}):
             users = _outside(users, await self.own_units())
         guests = GuestProcesses(self._host, libvirt_files(self._host, self._setup))
         of_guests = guests.pids(self._guests)

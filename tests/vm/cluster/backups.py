@@ -1,92 +1,91 @@
-"""The manual's backup script, with a drain and a takeover in the middle of its copy."""
+"""The manual's backup script, and a way to keep its copy from ending.
 
-import time
+The volumes are tiny. So the guest gets a second, read-only disk that it never uses, and the copy
+waits while that disk is suspended.
+"""
 
 from tests.vm.cluster import counter
 from tests.vm.cluster.machines import disk_of
-from tests.vm.cluster.recipes import LIMIT_S, code_blocks, shell
+from tests.vm.cluster.recipes import LIMIT_S, code_blocks, run_recipe, shell
 from tests.vm.lab.packages import add_packages
 
 SCRIPT = "/usr/local/sbin/backup-guest"
-# The volumes are tiny, so this stands in for a long copy. It holds its source open.
-ENDLESS_COPY = """#!/bin/bash
-exec 3<"${@: -2:1}"; touch /run/copying; exec sleep infinity
+RELEASE = "dmsetup resume --noudevsync brake"
+BRAKE = """
+cat >/etc/systemd/system/brake.service <<END
+[Unit]
+Before=mdclusterd.service
+[Service]
+Type=oneshot
+ExecStart=modprobe dm-zero
+ExecStart=dmsetup create brake --table '0 2048 zero'
+[Install]
+WantedBy=multi-user.target
+END
+systemctl -q enable --now brake
 """
 
 
-def install_script(host):
+def _install(host):
     (text,) = (x for kind, x in code_blocks("GUESTS.md", "Back up a guest") if kind == "bash")
     add_packages(host, "qemu-utils")
-    shell(host, "mkdir -p /backup /root/endless /usr/local/sbin")
+    shell(host, f"mkdir -p /backup /usr/local/sbin{BRAKE}")
     host.write_text(SCRIPT, text)
-    host.write_text("/root/endless/qemu-img", ENDLESS_COPY)
-    shell(host, f"chmod +x {SCRIPT} /root/endless/qemu-img; sync -f /")
+    shell(host, f"chmod +x {SCRIPT}; sync -f /")
 
 
-def last_write(hosts, name):
-    return max(line.number for line in hosts.recorder.lines(name) if line.kind == "W")
+def prepare(hosts, host, name):
+    hosts.lab.each(_install)
+    options = "--sourcetype block --mode readonly --cache none --persistent"
+    shell(host, f"virsh attach-disk {name} /dev/mapper/brake vdb {options}")
 
 
-def begin_backup(hosts, host, name):
-    """Return the script's process, once the guest has written to its overlay."""
-    shell(host, "rm -f /run/copying")
-    script = host.spawn("backup", f"PATH=/root/endless:$PATH exec {SCRIPT} pool {name} /backup")
+def begin(hosts, host, name):
+    """Return the script's process, once the guest has written during the copy."""
+    shell(host, "dmsetup suspend --noudevsync brake")
+    script = host.spawn("backup", [SCRIPT, name, "/backup"])
 
     def is_copying():
         assert script.poll() is None, script.tail()
-        return host.run("test -e /run/copying", check=False).ok
+        return "Backup" in host.run(f"virsh domjobinfo {name}").out
 
     hosts.until(is_copying, "the copy has begun", LIMIT_S)
-    assert f"{disk_of(name)}.overlay" in shell(host, f"virsh domblklist {name}")
     hosts.until_counting(host, [name])
     return script
 
 
-def repeat_backup(hosts, host, name):
-    """The backup has all earlier writes, and the guest is back on its volume."""
-    assert f"{disk_of(name)}.overlay" in shell(host, f"virsh domblklist {name}")
-    earliest = last_write(hosts, name)
-    shell(host, f"rm -rf /backup/*; {SCRIPT} pool {name} /backup")
-    image = shell(host, f"ls /backup/{name}.2*/?da.img").strip()
-    hosts.until_counting(host, [name])
-    assert earliest <= counter.stored_number(host.read_bytes(image)) < last_write(hosts, name)
-    assert "overlay" not in shell(host, f"virsh dumpxml {name}; virsh dumpxml --inactive {name}")
-    assert "overlay" not in shell(host, "lvs guests")
-    assert not hosts.violations(host, name)
+def release_after_abort(host):
+    """QEMU ends an aborted copy only after the reads that it has begun. This does not wait."""
+    reaction = f"grep -m1 'its backup is aborted'; {RELEASE}"
+    host.spawn("release", f"journalctl -f -u mdcluster-failover | {{ {reaction}; }}")
 
 
-def back_up_through_faults(hosts, name, host):
-    """Interrupt two backups of a guest that runs on `host`, and return the guest's last host.
+def _last_write(hosts, name):
+    return max(line.number for line in hosts.recorder.lines(name) if line.kind == "W")
 
-    All guests of `host` are drained. The guest's next host then loses its power, and returns.
-    """
 
-    def next_host(former):
-        def found():
-            others = (one for one in hosts.lab.guests if one is not former and one.alive)
-            return [x for x in others if name in x.run("virsh list --name").out.splitlines()]
+def complete(hosts, host, name):
+    """Return the path of an image that has all writes before the copy, and none during it."""
+    earliest = _last_write(hosts, name)
+    script = begin(hosts, host, name)
+    latest = _last_write(hosts, name)
+    shell(host, RELEASE)
+    assert script.wait(LIMIT_S) == 0, script.tail()
+    image = shell(host, f"ls /backup/{name}.2*/hda.img").strip()
+    assert earliest <= counter.stored_number(host.read_bytes(image)) < latest
+    shell(host, f"cmp -n 512 {image} {disk_of(name)}; cmp -i 1024 {image} {disk_of(name)}")
+    return image
 
-        hosts.until(found, f"{name} has left {former.name}", LIMIT_S)
-        (successor,) = found()
-        hosts.until_counting(successor, [name])
-        return successor
 
-    hosts.lab.each(install_script)
-    since_s = time.monotonic()
-    script = begin_backup(hosts, host, name)
-    shell(host, f"mdcadm --drain {host.name}", limit_s=2 * LIMIT_S)
-    assert script.wait(LIMIT_S) != 0
-    assert shell(host, "ls /backup").split() == [f"{name}.partial-{host.name}"]
-    shell(host, f"mdcadm --undrain {host.name}")
-    second = next_host(host)
-    repeat_backup(hosts, second, name)
-    assert all(line.kind != "S" for line in hosts.lines_since(name, since_s))
+def restore(hosts, host, name, image):
+    """The guest boots from the image, and counts on from the number in it."""
+    before = len(hosts.recorder.lines(name))
+    words = {"/backup/db.2027-01-08T013000/vda.img": image, "beta": host.name, "db": name}
+    run_recipe(hosts.lab, "GUESTS.md", "Restore a backup", words)
 
-    begin_backup(hosts, second, name)
-    hosts.each("sync -f /")
-    second.power_cut()
-    third = next_host(second)
-    repeat_backup(hosts, third, name)
-    hosts.power_on()
-    hosts.until_in_sync("pool")
-    return third
+    def starts():
+        return [x.number for x in hosts.recorder.lines(name)[before:] if x.kind == "S"]
+
+    hosts.until(starts, f"{name} has booted", LIMIT_S)
+    assert starts() == [counter.stored_number(host.read_bytes(image))]
+    hosts.recorder.forget(name)  # It now repeats numbers, with reason.

@@ -1,6 +1,7 @@
 """Three installed hosts with libvirt, for up to four nested guests of `machines.py` on one array.
 
-Each host also has a writer on the shared array plain, whose pauses are the guests' reference.
+Each host also runs such a guest on the shared array plain, without libvirt or a failover. Its
+pauses are the other guests' reference.
 Both arrays have one member in each of two boxes.
 """
 
@@ -10,7 +11,6 @@ from tests.vm.cluster import counter, machines
 from tests.vm.cluster.installed import installed_lab_args
 from tests.vm.cluster.machines import Hypervisors
 from tests.vm.cluster.recipes import LIMIT_S, shell
-from tests.vm.lab.boot import CHECKOUT
 
 LAB = installed_lab_args(48, count=4, nodes=3)
 SECOND_BOX = {"pool": "d2", "plain": "d4"}
@@ -20,14 +20,16 @@ NO_REBOOT_WATCHDOG = """
 mkdir -p /etc/systemd/system.conf.d
 printf '[Manager]\\nRebootWatchdogSec=off\\n' >/etc/systemd/system.conf.d/watchdog.conf
 """
-WRITER = f"""
+PLAIN_PORT = 7000
+WRITER = """
 cat >/etc/systemd/system/plain.service <<END
 [Unit]
-Requires=mdcluster-wait@plain.service
-After=mdcluster-wait@plain.service
+Requires=mdcluster-wait@plain.service counter-plain_{name}.socket
+After=mdcluster-wait@plain.service counter-plain_{name}.socket
 [Service]
-ExecStart=$(command -v python) -I -S {CHECKOUT}/tests/vm/standalone/block_counter.py \
-    plain_{{name}} /dev/md/plain {{offset}}
+Slice=machine.slice
+ExecStart=qemu-system-x86_64 -m 32 -nodefaults -display none -serial udp:127.0.0.1:{port} \
+    -drive format=raw,cache=none,offset={offset},size=1048576,file=/dev/md/plain
 [Install]
 WantedBy=multi-user.target
 END
@@ -37,6 +39,14 @@ systemctl -q enable --now plain
 
 def plain_offset(host):
     return int(host.name.removeprefix("node")) << 20
+
+
+def start_plain_guest(host):
+    offset = plain_offset(host)
+    shell(host, "mdcadm --wait-ready plain")
+    host.write_direct("/dev/md/plain", offset, counter.boot_sector().ljust(4096, b"\0"))
+    relay = machines.RELAY.format(name=f"plain_{host.name}", port=PLAIN_PORT)
+    shell(host, relay + WRITER.format(name=host.name, port=PLAIN_PORT, offset=offset))
 
 
 class ThreeHosts(Hypervisors):
@@ -49,7 +59,7 @@ class ThreeHosts(Hypervisors):
         self.install_hosts()
         first, names = self.lab["node1"], ("web", "db", "mail")
         shell(first, f"{machines.POOL}lvcreate -q -n mail -L4M guests\n{PLAIN}")
-        self.lab.each(lambda x: shell(x, WRITER.format(name=x.name, offset=plain_offset(x))))
+        self.lab.each(start_plain_guest)
         for name in names:
             machines.define_on_volume(first, name)
             shell(first, f"virsh start {name}")
@@ -87,7 +97,7 @@ class ThreeHosts(Hypervisors):
             assert not counter.violations(lines, counter.stored_number(block)), host.name
 
     def plain_pause_s(self, since_s, hosts):
-        """Return the longest pause of these hosts' writers on the shared array."""
+        """Return the longest pause of these hosts' guests on the shared array."""
         return self.longest_pause_s(since_s, [f"plain_{host.name}" for host in hosts])
 
     def states(self, array):

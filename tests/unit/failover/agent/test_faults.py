@@ -324,14 +324,6 @@ async def test_other_users_are_named_but_not_the_services(rig):
     assert rig.steps == []
 
 
-async def test_a_backup_in_its_slice_refuses_no_move_and_is_ended(rig):
-    await rig.up()
-    rig.add_process(10, "qemu-img", "/srv/data", "mdcluster-backup.slice/run-1.scope")
-    assert await other_users(rig) == []
-    rig.order(Action.STOP)
-    assert "terminate 10" in await rig.reaches("down")
-
-
 async def test_systemd_is_not_asked_if_only_the_units_use_the_mount(rig, monkeypatch):
     await rig.up()
     rig.add_process(10, "server", "/srv/data", "db.service")

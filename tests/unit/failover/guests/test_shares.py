@@ -130,6 +130,16 @@ async def test_one_guests_obstacle_holds_back_only_that_guest(spread):
     assert (live(a), live(b), b.boots("mail")) == (["web"], ["db", "mail"], 0)
 
 
+async def test_a_migration_ends_a_backup_in_push_mode(spread):
+    a, b = spread
+    a.switch("web.backup")
+    backup = "<blockjobs active='yes'/><backups><domainbackup mode='push'/></backups>"
+    status = a.root / "run/libvirt/qemu/web.xml"
+    status.write_text(status.read_text().replace("<monitor", f"{backup}<monitor"))
+    assert not await move(a, b, 2, ("web",), kept=(("mail",), ("db",)))
+    assert (live(a), b.running(), b.boots("web")) == (["mail"], ["db", "web"], 0)
+
+
 async def test_a_source_waits_for_the_targets_check_and_obeys_it(spread):
     a, b = spread
     assign(b, 2, Duty.RECEIVE, ("db",), ("web", "mail"))
