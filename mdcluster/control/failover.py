@@ -295,7 +295,8 @@ def state_text(info: FailoverInfo) -> str:
         text += f", to move to {info.target}"
     text += f", {info.step}" if info.step else ""
     text += ", being changed" if info.is_changing else ""
-    text += ", not serving" if info.has_fault and info.state == "running" else ""
+    if info.has_fault and info.state == "running":
+        text += ", with a fault" if info.holders[1:] else ", not serving"
     return text + _MODE_TEXTS.get(info.mode, "")
 
 

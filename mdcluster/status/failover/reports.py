@@ -201,6 +201,8 @@ def _end_of_problem(info: FailoverInfo, drained: tuple[str, ...]) -> str:
         return f"you end whatever still uses it on {listed(info.stopping_holders)}, or {reboot}"
     if info.mode == Mode.SUSPENDED:
         return Hint("you run ", mdcadm("--failover-resume", info.name))
+    if info.has_fault and info.holders[1:]:  # The problem names its host.
+        return "that is fixed"
     if info.has_fault and info.state == Stage.STARTING:  # A start that merely waits moves nothing.
         return f"that is fixed on {info.owner}"
     if info.has_fault:

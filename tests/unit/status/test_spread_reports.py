@@ -164,3 +164,9 @@ def test_one_holders_restart_of_the_array_shuts_no_guest_down():
     cure = mdcadm("--stop", "data", "--local", node="n1").then("--activate", "data")
     wait = adapt_wait(WaitInfo("data", "", ends=Hint("you run ", cure)), view(SPREAD))
     assert wait.ends == "you run mdcadm --drain n1, then mdcadm --undrain n1"
+
+
+def test_one_holders_fault_is_not_blamed_on_the_owner():
+    (wait,) = waits(replace(SPREAD, problem="on n1, libvirt hangs", has_fault=True))
+    assert wait.reason.endswith("owned by n0, with a fault: on n1, libvirt hangs")
+    assert wait.ends == "that is fixed"

@@ -248,7 +248,7 @@ def _with_troubles(failover: Failover, scene: Scene) -> Failover:
     for node in places.holdings_by_node(failover):
         holder = scene.holder(node)
         view = policy.with_status(blank, holder.status) if holder.status else blank
-        if view.problem and node != places.owner_node(failover):
+        if view.problem:
             view = replace(view, problem=clipped(f"on {scene.name_of(node)}, {view.problem}"))
         if not view.problem and holder.problem:
             view = replace(view, problem=clipped(holder.problem), step="")
