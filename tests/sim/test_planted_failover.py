@@ -109,7 +109,7 @@ PLANTED_FAILOVER = {
         ((guests, "listed_in", _own_guests),), with_guests("switch_guest"), "dropped out"
     ),
     "an_idle_holder_stays": PlantedBug(
-        ((holders, "_without_idle_holders", lambda failover: failover),),
+        ((holders, "_without_idle_holders", lambda failover, _: failover),),
         lambda: replace(with_guests()(), settle_limit_us=5_000_000),
         "without guests remains",
     ),
