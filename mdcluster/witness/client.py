@@ -47,7 +47,7 @@ class WitnessContents:
 
 
 # A snapshot is stored compressed. With the names of all guests, it can exceed a message's size.
-CODEC = Codec([Register, WitnessSnapshot], size_max_bytes=3 << 20)
+CODEC = Codec([Register, WitnessSnapshot], size_max_bytes=4 << 20)
 
 
 class Backend(Protocol):
