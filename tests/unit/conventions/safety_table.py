@@ -247,6 +247,8 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "failover/guests/part:Guests._send": Harmless("The guests that are due start later."),
     "failover/guests/part:Guests._watch": Prevented("The agent kills the second copy."),
     "failover/guests/part:Guests._tend": Harmless("The guest restarts on the same disks."),
+    "failover/guests/sending:GuestMigration._end_backup": Harmless(
+        "The guest keeps its disks, and the backup reports its failure."),
     "failover/guests/sending:GuestMigration._resume": Harmless("The guest stays paused."),
     "failover/host/commands:CommandOutcome.logged_summary": Harmless(
         "The caller handles the failure."),
