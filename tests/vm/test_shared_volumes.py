@@ -12,29 +12,32 @@ from tests.vm.cluster.volume_agent import DIRECTORY, ORDER, REPORT
 from tests.vm.lab import Disk
 from tests.vm.lab.packages import add_packages
 
-LAB = {"nodes": 2, "disks": (Disk("d1", 256), Disk("d2", 256)), "udev": True}
+LAB = {"nodes": 2, "disks": tuple(Disk(f"d{n}", 256) for n in (1, 2, 3, 4)), "udev": True}
 pytestmark = pytest.mark.kernel_logs("device-mapper", "Buffer I/O error")
 CREATE = """
-vgcreate -s 1M my-vg /dev/md/data
-for name in web my-db spare; do lvcreate -n $name -L8M my-vg; done
+vgcreate -s 1M my-vg /dev/md/data /dev/md/more
+for name in web my-db spare; do lvcreate -n $name -L8M my-vg /dev/md/data; done
 """
 DB = "/dev/my-vg/my-db"
 LAYOUT = "lvs -a --noheadings --separator=, -o lv_name,segtype,origin,seg_pe_ranges my-vg"
-REMOVE_LEFTOVERS = "lvremove -y --select 'lv_name=~new|_rmeta|_rimage' my-vg"
-REFUSED = (
-    "lvremove -fy my-vg/my-db",
-    "lvchange -an my-vg/my-db",
-    "lvcreate -y -s -n new -L4M my-vg/my-db",
-    "lvconvert -y --type raid1 -m1 --alloc anywhere my-vg/my-db",
-    "lvconvert -y --type mirror -m1 --mirrorlog core --alloc anywhere my-vg/my-db",
-    "lvconvert -y --type thin-pool my-vg/my-db",
-    "lvcreate -an -n new -L16M my-vg; lvconvert -y --type cache --cachevol new my-vg/my-db",
-    "lvcreate -an -n new -L16M my-vg; lvconvert -y --type writecache --cachevol new my-vg/my-db",
-    "lvcreate -n new -L16M my-vg; lvconvert -y --type writecache --cachevol my-db my-vg/new",
-    "lvcreate -n new -L16M my-vg; lvconvert -y --snapshot my-vg/new my-vg/my-db",
-    "pvmove --alloc anywhere -n my-db /dev/md_data:8-15 /dev/md_data:100-120",
-    f"mkfs.ext4 -qF {DB}",
-)
+REMOVE_LEFTOVERS = "lvremove -y --select 'lv_name=~new|lvol|_rmeta|_rimage' my-vg"
+HELD = "my-vg/my-db is used by another device"
+NEW = "lvcreate -an -L16M my-vg -n"
+# A refused cache leaves devices in LVM's name, so each attempt has another volume.
+REFUSALS = {
+    "lvremove -fy my-vg/my-db": HELD,
+    "lvchange -an my-vg/my-db": HELD,
+    "lvcreate -y -s -n new -L4M my-vg/my-db": "create ioctl on my--vg-my--db-real",
+    "lvconvert -y --type raid1 -m1 my-vg/my-db": "create ioctl on my--vg-my--db_rimage_0",
+    "lvconvert -y --type mirror -m1 --mirrorlog core my-vg/my-db": "on my--vg-my--db_mimage_0",
+    "lvconvert -y --type thin-pool my-vg/my-db": HELD,
+    f"{NEW} new1; lvconvert -y --type cache --cachevol new1 my-vg/my-db": "on my--vg-my--db_corig",
+    f"{NEW} new2; lvconvert -y --type writecache --cachevol new2 my-vg/my-db": "db_wcorig",
+    f"{NEW} new; lvconvert -y --type writecache --cachevol my-db my-vg/new": "must be inactive",
+    f"{NEW} new; lvconvert -y --snapshot my-vg/new my-vg/my-db": HELD,
+    "pvmove -n my-db /dev/md_data /dev/md_more": "create ioctl on my--vg-pvmove0",
+    f"mkfs.ext4 -qF {DB}": "in use by the system",
+}
 
 
 class StandIn:
@@ -84,6 +87,7 @@ def hosts(lab):
         add_packages(guest, "lvm2")
     cluster.start_all()
     cluster.create("data", "d1", "d2", options="--assume-clean")
+    cluster.create("more", "d3", "d4", options="--assume-clean")
     one, two = (StandIn(cluster, guest) for guest in lab.guests)
     try:
         shell(one.guest, CREATE)
@@ -102,19 +106,21 @@ def test_two_hosts_share_a_volume_group(hosts):
 
 
 def try_to_take_the_volume_of_another_hosts_guest(one, two):
-    shell(two.guest, f"dd if=/dev/urandom bs=1M count=8 | tee /tmp/data | dd of={DB} conv=fsync")
+    shell(
+        two.guest, f"dd if=/dev/urandom bs=1M count=8 | tee /tmp/data | dd of={DB} bs=1M conv=fsync"
+    )
     one.kill()
     before, table = shell(one.guest, LAYOUT), shell(one.guest, f"dmsetup table {DB}")
     faults = []
-    for command in REFUSED:
+    for command, cause in REFUSALS.items():
         done = one.guest.run(["bash", "-c", command], check=False, timeout_s=120)
-        print(command, done.out, done.err, one.guest.run(LAYOUT).out, sep="\n")
         one.guest.run(REMOVE_LEFTOVERS, check=False)
         now = one.guest.run(LAYOUT).out, one.guest.run(f"dmsetup table {DB}").out
-        if done.ok or now != (before, table):
+        print(command, done.out, done.err, *now, sep="\n")
+        if done.ok or cause not in done.err or now != (before, table):
             faults.append(command)
     assert not faults
-    assert "Suspended" not in shell(one.guest, "dmsetup info -c -o name,suspended")
+    assert "Suspended" not in shell(one.guest, "dmsetup info -c --noheadings -o name,suspended")
     shell(two.guest, f"cmp /tmp/data {DB}")
 
 
@@ -173,7 +179,8 @@ def change_the_group_and_its_owner(one, two):
 
     # Somebody removes a guard by hand, and then the volume. Its guest must not write any longer.
     one.guest.spawn("guest", ["sh", "-c", "exec sleep 9999 </dev/my-vg/web"])
-    shell(two.guest, "dmsetup remove /dev/mapper/*web-elsewhere*; lvremove -y my-vg/web")
+    (holder,) = (name for name in two.mapped() if "elsewhere" in name)
+    shell(two.guest, f"dmsetup remove my--vg-{holder}; lvremove -y my-vg/web")
     table = "dmsetup table my--vg-web"
     one.cluster.until(lambda: "error" in one.guest.run(table).out, "the end of the map")
 

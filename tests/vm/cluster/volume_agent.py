@@ -29,7 +29,8 @@ from mdcluster.scheduling.workers import monotonic_ms
 
 DIRECTORY = Path("/run/volume-agent")
 ORDER, REPORT = DIRECTORY / "order", DIRECTORY / "report"
-SPEC = Spec((VolumeSpec("data"),), layers=(Layer(LayerKind.LVM, "my-vg"),), libvirt=True)
+ARRAYS = VolumeSpec("data"), VolumeSpec("more")
+SPEC = Spec(ARRAYS, layers=(Layer(LayerKind.LVM, "my-vg"),), libvirt=True)
 
 
 def use_of(order, node):
