@@ -187,8 +187,8 @@ class Handover:
     def _show_progress(self, guests: Sequence[str], guest: str, percent: int) -> None:
         self._percents[guest] = percent
         names, least = " and ".join(self._percents), min(self._percents.values())
-        number = max(map(guests.index, self._percents)) + 1
-        step = f"migrating {names} to {self._saved.peer} ({number} of {len(guests)})"
+        numbers = " and ".join(str(guests.index(one) + 1) for one in self._percents)
+        step = f"migrating {names} to {self._saved.peer} ({numbers} of {len(guests)})"
         save_duty(self._keeper, step=f"{step}, {least} %" if least else step)
 
     def _migration(self, guest: str) -> GuestMigration:

@@ -153,6 +153,17 @@ async def test_a_source_waits_for_the_targets_check_and_obeys_it(spread):
     assert (a.running(), a.progress.duty.error) == (["web"], "no CD")
 
 
+async def test_the_progress_counts_both_of_two_parallel_migrations(spread):
+    a, b = spread
+    for guest in ("web", "mail"):
+        a.switch(f"{guest}.held-copying")
+    moving = asyncio.create_task(move(a, b, 2, ("web", "mail"), kept=((), ("db",))))
+    await until(lambda: a.progress.duty.step == "migrating web and mail to b (1 and 2 of 2)")
+    for guest in ("web", "mail"):
+        a.switch(f"{guest}.held-copying", False)
+    assert not await moving
+
+
 async def test_a_new_turn_starts_guests_without_disturbing_a_migration(spread):
     a, b = spread
     await end(b, "db", "crash")
