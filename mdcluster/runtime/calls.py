@@ -40,6 +40,11 @@ from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime.remote import ArgumentFormat, RemoteCall
 
 
+class ShutdownState(NamedTuple):
+    has_begun: bool  # The node's host or daemon is going down, and its failovers with it.
+    has_services: bool
+
+
 class WriteRequest(NamedTuple):
     array: ArrayId
     token: str  # It names the changes, which stay with the caller.
@@ -179,6 +184,7 @@ GUESTS_ARRIVAL: Final = RemoteCall("guests_arrival", _as_json(MoveCheck), record
 """What the node lacks for guests that run elsewhere, as they run now."""
 GUESTS_MEMORY: Final = RemoteCall("guests_memory", _NONE, NUMBER)
 """The MiB that the node has for the guests of all failovers, or 0 if it does not know."""
+SHUTDOWN_STATE: Final = RemoteCall("shutdown_state", _NONE, record(ShutdownState))
 GUEST_POWER: Final = RemoteCall("guest_power", _as_json(PowerRequest), FINDING)
 """Start or shut down a guest on the node. The result says why that is impossible."""
 FAILOVER_STATUS: Final = RemoteCall("failover_status", _WORD, optional(record(ServiceStatus)))

@@ -1,5 +1,6 @@
 """The migrations before a host's shutdown, with real daemons and agents, and a mock of libvirt."""
 
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -48,11 +49,20 @@ def test_a_guest_that_cannot_migrate_restarts_and_holds_back_no_other(cluster):
     assert "a" not in cluster.running().values() and boots(cluster)["web"] == 1
 
 
-def test_no_guest_migrates_if_all_other_hosts_shut_down(cluster):
+def test_hosts_that_all_shut_down_migrate_nothing_and_keep_a_quorum_for_the_last(cluster):
+    cluster.libvirt["a"].switch("db.deaf")
     assert [evacuate(cluster, node) for node in "bc"] == ["", ""]
     assert evacuate(cluster, "a").startswith("not migrated: db, web (")
-    cluster.until(lambda: not cluster.running(), "the guests are shut down")
-    assert boots(cluster) == {"web": 1, "db": 1}
+    for daemon in cluster.daemons.values():
+        daemon.signal(signal.SIGTERM)
+    waits = "for the failovers of a to stop"
+    cluster.until(lambda: all(waits in cluster[x].log_text for x in "bc"), "b and c wait")
+    assert cluster.running()["db"] == "a"
+    cluster.libvirt["a"].switch("db.writes-at-shutdown")
+    cluster.libvirt["a"].switch("db.deaf", False)
+    assert [daemon.wait_exit() for daemon in cluster.daemons.values()] == [0, 0, 0]
+    assert not cluster.running() and boots(cluster) == {"web": 1, "db": 1}
+    assert cluster.libvirt["a"].state("db")[0] == "shut down on a"
 
 
 def test_a_migration_to_a_host_that_begins_to_shut_down_is_called_off(cluster):

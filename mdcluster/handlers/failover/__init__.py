@@ -17,6 +17,9 @@ its reports back. `launcher.py` starts the agent, and `replacement.py` replaces 
 guest area. Until that has the guests of a failover from release 0.9, `set_migration.py` stands in
 for it, and `set_exchange.py` copies the bundles between the nodes as that release does.
 
+At a host's shutdown, `evacuation.py` migrates its guests, and `joint_shutdown.py` keeps its vote
+for the hosts that shut down with it.
+
 `requests/failover.py` builds the changes, and `status/failover/` describes the result. mdcadm's
 side is in `tools/cli/failover.py` and `tools/commands/failover.py`.
 """

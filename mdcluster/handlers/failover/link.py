@@ -43,6 +43,7 @@ from mdcluster.fence.service_locks import lock_path
 from mdcluster.handlers.failover.arrivals import Arrivals
 from mdcluster.handlers.failover.guest_checks import Inspector
 from mdcluster.handlers.failover.guest_memory import GuestMemory
+from mdcluster.handlers.failover.joint_shutdown import JointShutdown
 from mdcluster.handlers.failover.launcher import POLL_S, Launcher
 from mdcluster.handlers.failover.pools import Pools
 from mdcluster.handlers.failover.queries import HostQueries
@@ -61,6 +62,7 @@ from mdcluster.runtime.calls import (
     FAILOVER_USERS,
     GUEST_POWER,
     GUESTS_DEPARTURE,
+    ShutdownState,
 )
 from mdcluster.runtime.loop import Runtime
 from mdcluster.scheduling.tasks import start_job, start_monitor
@@ -105,6 +107,7 @@ class AgentLink:
         self._pools = Pools(node, calls, runtime.guest_area, self._sets, mailbox, on_change)
         self.guest_checks = Inspector(node, calls, mesh, self._pools, settings, spec_of)
         self._arrivals = Arrivals(node, calls, settings, spec_of, self.guest_checks, self.publish)
+        self._joint_shutdown = JointShutdown(node, calls, self._shutdown_state)
         self._memory = GuestMemory(calls, self._pools, settings, self._tell_core)
 
     def start(self) -> None:
@@ -147,21 +150,31 @@ class AgentLink:
     def withdraw(self) -> None:
         """Take no further failover or guest, but keep the present ones."""
         self._is_withdrawn = True
+        self._joint_shutdown.note_host_shutdown()
         self._tell_core()
 
     def begin_leaving(self) -> None:
         self._is_leaving = True
         self._tell_core()
 
-    async def leave(self, on_wait: Callable[[float], None]) -> None:
-        """Have this node's services stopped, and wait up to `[failover] timeout_ms` for that.
+    def _shutdown_state(self) -> ShutdownState:
+        has_begun = self._is_withdrawn or self._is_leaving or self._report.is_leaving
+        return ShutdownState(has_begun, has_services=self._is_stopping())
 
-        If there is anything to wait for, `on_wait` is first called with that limit in seconds.
+    async def leave(self, on_wait: Callable[[float], None]) -> None:
+        """Have this node's services stopped, and wait up to `[failover] timeout_ms` for that. Then
+        wait for the hosts that need this node's vote to do the same.
+
+        Before each wait, `on_wait` is called with its limit in seconds.
         """
         self.begin_leaving()
-        if not self._is_stopping():
-            return
         limit_s = self._settings().failover.timeout_ms / 1000
+        if self._is_stopping():
+            await self._until_stopped(limit_s, on_wait)
+        if not self._runtime.ended.is_set():
+            await self._joint_shutdown.wait(limit_s, on_wait)
+
+    async def _until_stopped(self, limit_s: float, on_wait: Callable[[float], None]) -> None:
         log.info("waiting up to %g s for the services of this node's failovers to stop", limit_s)
         on_wait(limit_s)
         with suppress(TimeoutError):

@@ -142,6 +142,13 @@ NEW_EXCHANGES = [
     (calls.GUESTS_DEPARTURE, CHECK, CHECK_TEXT, MoveOutlook(), OUTLOOK_TEXT),
     (calls.GUESTS_ARRIVAL, CHECK, CHECK_TEXT, MoveOutlook(), OUTLOOK_TEXT),
     (calls.GUESTS_MEMORY, None, "", 64, "64"),
+    (
+        calls.SHUTDOWN_STATE,
+        None,
+        "",
+        calls.ShutdownState(True, False),
+        '{"has_begun": true, "has_services": false}',
+    ),
     (calls.GUEST_POWER, POWER, POWER_TEXT, None, '""'),
     (calls.FAILOVER_STATUS, "r", "r", None, "null"),
     (calls.GUESTS_RUNNING_XML, GuestRequest("r", "a b"), "r/a b", "<domain/>", '"<domain/>"'),
