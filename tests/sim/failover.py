@@ -117,9 +117,11 @@ class Failovers:
         for key in self.world.workload.arrays:
             if len(servers := self.servers(key)) > holders.get(key, 1):
                 self.world.check.fail(f"(13) {key} is served twice: {[x.name for x in servers]}")
+        # The holders of one group take up a new order of its guests one after another.
+        running = {replace(x, guests=(), libvirt=False) for _, x in self._running_services()}
         used = [
             name
-            for services in {services for _, services in self._running_services()}
+            for services in running
             for name in (*services.arrays, *services.addresses, *services.units)
         ]
         if twice := [name for name in used if used.count(name) > 1]:
