@@ -779,7 +779,8 @@ class Checkers:
         """Return `state` without the members that a commit has failed and that no md still reads.
 
         Such a failure counts even before any node has finished applying the commit. For a released
-        array it counts too, because plain md finds it in the superblocks.
+        array it counts too, because plain md finds it in the superblocks. A host whose gates hold
+        all I/O reads nothing, and `app_read` judges whatever it reads later.
         """
         newest = self.committed_newest[state.uuid].state
         arrays = [h.md.arrays.get(state.uuid) for h in self.world.hosts if h.md_up]
@@ -788,7 +789,7 @@ class Checkers:
             for array in arrays
             if array
             for leg in array.members
-            if not leg.faulty and len(leg.bad_blocks) < BLOCKS
+            if not leg.faulty and any(array.may_read(leg, block) for block in range(BLOCKS))
         }
         kept = read | {m.device for m in newest.writable}
         if not (any(arrays) or newest.released) or all(m.device in kept for m in state.in_sync):
