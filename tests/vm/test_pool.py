@@ -137,13 +137,12 @@ def terminate_a_qemu(hosts, owner):
 
 def assert_move_is_refused(hosts, source, target, cause):
     time.sleep(STORE_S)
-    assert cause in shell(source, f"mdcadm --failover-move pool {target.name}", 1)
+    assert cause in shell(source, f"mdcadm --failover-move efi {target.name}", 1)
     assert not shell(target, "virsh list --name").split()
     hosts.verify(source, DISKS)
 
 
 def refuse_a_local_cd(hosts, source, target):
-    """efi would not be the first guest to migrate."""
     image = f"{IMAGES}/tools.iso"
     shell(source, f"truncate -s 2M {image}; virsh change-media efi sda {image} --insert --live")
     assert_move_is_refused(hosts, source, target, image)
