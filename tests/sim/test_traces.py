@@ -18,7 +18,7 @@ NOT_MODELLED: Final = ("raid10", "spectator")
 
 KNOWN_DIFFERENCES: Final = {
     "last good member": (11, "its refused write ends with the next activate"),
-    "6.1 hold over a failed write": (7, "it returns at once, there when the member is unblocked"),
+    "6.1 hold over a failed write": (6, "it returns at once, there when the member is unblocked"),
     "6.12 hold over a failed write": (10, "what waits behind a failure has not passed the hold"),
     "resync meets a bad member": (18, "what a write missed is copied once more"),
     "a member faulty in a resync": (17, "degraded, it is to be copied again all the same"),

@@ -13,6 +13,7 @@ from tests.unit.md.driver_suite import TIMEOUT_S
 from tests.unit.md.trace_player import Player, TraceLine, decode_lines
 
 TRACES: Final = Path(__file__).parent / "traces"
+POLL_S: Final = 0.001
 KERNEL_VERSIONS: Final = ("6.1", "6.12")
 """The Linux versions on which traces were recorded."""
 
@@ -68,10 +69,11 @@ async def replay(player: Player, trace: Iterable[TraceLine], limit_s: float = TI
         async def reached(
             look: Callable[[], TraceLine], wanted: TraceLine = wanted, early: bool = early
         ) -> None:
-            loop = asyncio.get_running_loop()
-            latest_s = loop.time() + limit_s
-            while _comparable(look(), early) != wanted and loop.time() < latest_s:  # noqa: ASYNC110
-                await asyncio.sleep(0.001)
+            # Counted polls, unlike a deadline, give a starved process as many turns as any other.
+            for _ in range(round(limit_s / POLL_S)):
+                await asyncio.sleep(POLL_S)  # A call in the background has yet to begin.
+                if _comparable(look(), early) == wanted:
+                    return
 
         played = _comparable(await player.step(line.do, reached), early)
         if played != wanted:
