@@ -39,6 +39,7 @@ def test_the_guests_migrate_past_a_host_that_shuts_down_too(cluster):
     assert boots(cluster) == {"web": 1, "db": 1}
 
 
+@pytest.mark.soak
 def test_a_guest_that_cannot_migrate_restarts_and_holds_back_no_other(cluster):
     cluster.libvirt["a"].virsh(
         "attach-disk", "db", "/a.iso", "sda", "--type", "cdrom", "--mode", "readonly"
@@ -65,6 +66,7 @@ def test_hosts_that_all_shut_down_migrate_nothing_and_keep_a_quorum_for_the_last
     assert cluster.libvirt["a"].state("db")[0] == "shut down on a"
 
 
+@pytest.mark.soak
 def test_a_migration_to_a_host_that_begins_to_shut_down_is_called_off(cluster):
     a = cluster.libvirt["a"]
     for guest in ("web", "db"):
@@ -79,6 +81,7 @@ def test_a_migration_to_a_host_that_begins_to_shut_down_is_called_off(cluster):
     assert boots(cluster) == {"web": 1, "db": 1}
 
 
+@pytest.mark.soak
 def test_the_guests_that_are_left_at_the_time_limit_restart_elsewhere(cluster):
     config = cluster["a"].config
     config.write_text(

@@ -63,6 +63,7 @@ def test_a_drain_migrates_the_guests_and_a_cold_move_restarts_them(cluster):
     assert c.boots("web") == 1
 
 
+@pytest.mark.soak
 def test_an_impossible_migration_is_refused_before_anything_changes(cluster):
     a, b, _ = cluster.libvirt.values()
     a.switch("no-ssh")
@@ -78,6 +79,7 @@ def test_an_impossible_migration_is_refused_before_anything_changes(cluster):
     assert (a.boots("web"), cluster.running()) == (1, {"web": "a", "db": "a"})
 
 
+@pytest.mark.soak
 def test_a_cd_that_the_target_lacks_keeps_its_guest_in_place(cluster):
     a, b, _ = cluster.libvirt.values()
     a.virsh("attach-disk", "db", "/seed.iso", "sda", "--type", "cdrom", "--mode", "readonly")
@@ -148,6 +150,7 @@ def test_a_failed_migration_leaves_the_guests_running_until_they_are_reunited(cl
     assert [host.boots(guest) for host in (a, b) for guest in ("web", "db")] == [1, 1, 0, 0]
 
 
+@pytest.mark.soak
 def test_a_cold_move_of_a_spread_failover_restarts_only_the_guests_that_are_left(cluster):
     a, b, _ = cluster.libvirt.values()
     a.switch("db.loses-reply")
@@ -180,6 +183,7 @@ def test_the_files_of_spread_guests_are_stored_from_both_hosts(cluster):
 
 
 @pytest.mark.parametrize("heir", "ac")
+@pytest.mark.soak
 def test_an_arrived_guest_takes_its_last_files_along_on_a_cold_move(cluster, heir):
     spread(cluster)
     cluster.libvirt["b"].switch("web.writes-at-shutdown")
@@ -188,6 +192,7 @@ def test_an_arrived_guest_takes_its_last_files_along_on_a_cold_move(cluster, hei
     assert cluster.libvirt[heir].state("web") == ("shut down on b",) * 2
 
 
+@pytest.mark.soak
 def test_an_arrived_guest_takes_its_last_files_along_when_its_daemon_stops(cluster):
     spread(cluster)
     cluster.libvirt["b"].switch("web.writes-at-shutdown")
@@ -197,6 +202,7 @@ def test_an_arrived_guest_takes_its_last_files_along_when_its_daemon_stops(clust
 
 
 @pytest.mark.parametrize(("first", "last"), ["ab", "ba"])
+@pytest.mark.soak
 def test_a_stop_of_spread_guests_stores_the_last_files_of_both_hosts(cluster, first, last):
     spread(cluster)
     guests = {"a": "db", "b": "web"}
@@ -213,6 +219,7 @@ def test_a_stop_of_spread_guests_stores_the_last_files_of_both_hosts(cluster, fi
         assert cluster.libvirt["c"].state(guest) == (f"shut down on {node}",) * 2
 
 
+@pytest.mark.soak
 def test_an_arrived_guest_that_cannot_be_stored_is_reported(cluster):
     spread(cluster)
     cluster.libvirt["b"].variables("web").write_bytes(random.Random(1).randbytes(800_000))
@@ -268,6 +275,7 @@ def test_the_files_of_a_copy_that_was_never_resumed_are_not_taken_for_the_guests
 
 
 @pytest.mark.parametrize(("node", "step"), [("a", "gone"), ("b", "arrived")])
+@pytest.mark.soak
 def test_a_migration_outlasts_an_agent(cluster, node, step):
     a, b, _ = cluster.libvirt.values()
     command = move_until(cluster, "web", step, "web")
@@ -278,6 +286,7 @@ def test_a_migration_outlasts_an_agent(cluster, node, step):
     assert b.boots("web") == 0
 
 
+@pytest.mark.soak
 def test_a_new_agent_breaks_off_a_migration_that_is_still_copying(cluster):
     command = move_until(cluster, "web", "copying", "web")
     kill_agent(cluster, "a")

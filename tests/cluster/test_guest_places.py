@@ -25,6 +25,7 @@ def cluster(tmp_path):
         yield made
 
 
+@pytest.mark.soak
 def test_each_guest_moves_stops_and_starts_on_its_own(cluster):
     a, b, c = cluster.libvirt.values()
     web = a.pid("web")
@@ -49,6 +50,7 @@ def test_each_guest_moves_stops_and_starts_on_its_own(cluster):
     assert a.pid("web") == web
 
 
+@pytest.mark.soak
 def test_a_holder_without_libvirt_gets_no_guest_and_holds_up_no_command(cluster):
     cluster.libvirt["a"].switch("stopped")
     cluster.libvirt["c"].set_memory(mib=1024)
@@ -87,6 +89,7 @@ def test_a_guest_is_installed_on_the_host_that_has_become_the_owner(cluster):
     assert (a.pid("web"), b.pid("db"), a.boots("mail")) == (*pids, 0)
 
 
+@pytest.mark.soak
 def test_a_move_between_two_other_holders_outlasts_all_agents(cluster):
     a, b, c = cluster.libvirt.values()
     web = a.pid("web")

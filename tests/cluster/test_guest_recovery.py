@@ -25,6 +25,7 @@ def cluster(tmp_path):
         yield made
 
 
+@pytest.mark.soak
 def test_a_new_cluster_takes_the_guests_from_the_array_that_it_adopts(cluster):
     for daemon in cluster.daemons.values():
         assert daemon.stop() == 0

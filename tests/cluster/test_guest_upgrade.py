@@ -49,7 +49,7 @@ class Upgrading(Hypervisors):
             daemon.config.write_text(
                 daemon.config.read_text().replace(DELAY, "fence_delay_ms = 6500")
             )
-        self.old_python, self._edits = old_python, 0
+        self.old_python, self._edits = old_python, dict.fromkeys(("web", "db"), 0)
 
     def _daemon(self, name, port):
         plain = super()._daemon(name, port)
@@ -86,33 +86,35 @@ class Upgrading(Hypervisors):
         config = self[node].config
         config.write_text(f"{config.read_text()}[policy]\nfeature_level_max = 9\n")
 
-    def edit(self, node):
+    def edit(self, node, guests=("web", "db")):
         """Change the definitions, the UEFI variables and the TPM states."""
-        self._edits += 1
-        for guest in ("web", "db"):
+        for guest in guests:
+            self._edits[guest] += 1
             self.libvirt[node].define(self._xml(guest))
-            self.libvirt[node].set_state(guest, f"edit {self._edits}")
+            self.libvirt[node].set_state(guest, self._state(guest))
 
     def _xml(self, guest):
-        return guest_xml(guest, DISKS[guest], mib=64 + self._edits)
+        return guest_xml(guest, DISKS[guest], mib=64 + self._edits[guest])
+
+    def _state(self, guest):
+        return f"edit {self._edits[guest]}"
 
     def until_spread(self, node):
         def has_edits():
             (key,) = failovers_with_sets(state_dir := self[node].state_dir)
             newest = StoredSets(state_dir, key).newest(("web", "db"))
             found = {x: (one.xml, expanded(one.variables)) for x, (_, one) in newest.items()}
-            state = f"edit {self._edits}".encode()
-            return found == {guest: (self._xml(guest), state) for guest in ("web", "db")}
+            return found == {x: (self._xml(x), self._state(x).encode()) for x in ("web", "db")}
 
         self.until(has_edits, f"{node} has the last edit")
 
     def until_current_on(self, node, *others):
         """Wait until web and the `others` run there, and libvirt has the last edit."""
-        libvirt, state = self.libvirt[node], f"edit {self._edits}"
+        libvirt = self.libvirt[node]
         self.until_write_on(node, "web", *others)
         self.until(lambda: libvirt.definition("db").endswith(self._xml("db")), "db is restored")
         assert libvirt.definition("web").endswith(self._xml("web"))
-        assert libvirt.state("web") == libvirt.state("db") == (state, state)
+        assert all(libvirt.state(x) == (self._state(x),) * 2 for x in ("web", "db"))
         self.until_states(web="running", db="off", **dict.fromkeys(others, "running"))
 
     def move(self, node, *options):
@@ -179,7 +181,8 @@ def test_a_rolling_upgrade_restarts_no_guest_and_brings_all_into_the_guest_area(
     cluster.move("b")
     pid = b.pid("web")
     with cluster.old_agent("b") as agent:
-        cluster.edit("b")
+        # The next agent may come at any moment, and restores a guest that is off from its set.
+        cluster.edit("b", ["web"])
         assert agent.wait(TIMEOUT_S) == -signal.SIGTERM
     cluster.until_spread("c")
     # Without access to the daemon, the hook misses this guest, like a host that has no hook.

@@ -140,6 +140,7 @@ def test_a_host_that_was_down_starts_the_guests_as_they_last_ran(cluster):
     assert heir.state("mail") == ("installed", "installed")
 
 
+@pytest.mark.soak
 def test_a_new_list_starts_the_guests_that_it_adds_and_stops_none(cluster):
     a = cluster.libvirt["a"]
     cluster.command("--failover", "r", "--libvirt", "--prefer=a,b")
@@ -162,6 +163,7 @@ def test_a_new_list_starts_the_guests_that_it_adds_and_stops_none(cluster):
     cluster.until_write_on("b", "web", "db", "mail")
 
 
+@pytest.mark.soak
 def test_a_guest_without_room_on_the_array_starts_on_no_other_host(cluster):
     a, b, _ = cluster.libvirt.values()
     cluster.protect("web", "db")
@@ -212,6 +214,7 @@ def test_the_command_and_the_forecast_name_what_would_break_a_takeover(cluster):
     assert text.count("hook is missing or old") == 1
 
 
+@pytest.mark.soak
 def test_the_survivors_memory_must_hold_the_guests_of_other_failovers_too(cluster):
     """c has room for one guest, and b for none."""
     a, b, c = cluster.libvirt.values()
@@ -227,6 +230,7 @@ def test_the_survivors_memory_must_hold_the_guests_of_other_failovers_too(cluste
     until_forecast_names(cluster, "no host would have the memory for mail")
 
 
+@pytest.mark.soak
 def test_a_metric_has_each_guests_state_and_owner(cluster):
     def until_samples(owner, **states):
         common = {"node": "c", "array": "r", "owner": owner, "host": owner, "home": ""}
@@ -251,6 +255,7 @@ def test_a_metric_has_each_guests_state_and_owner(cluster):
     until_samples("", web="stopped", db="off")
 
 
+@pytest.mark.soak
 def test_a_host_that_is_no_candidate_needs_no_libvirt(cluster):
     c = cluster.libvirt["c"]
     for directory in ("etc", "usr", "sys"):

@@ -265,6 +265,8 @@ class Cluster:
     ) -> None:
         for daemon in self.daemons.values():
             daemon.kill_if_alive()
+        if error and not isinstance(error, WaitTimeoutError):
+            error.add_note(self.logs())
         if kind is None:  # A monitor starts again after a crash, so nothing else would notice one.
             logs = "\n".join(daemon.log(sys.maxsize) for daemon in self.daemons.values())
             crashes = re.findall(r"the task .* has crashed.*", logs)
