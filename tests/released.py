@@ -29,6 +29,14 @@ ADD_MISSING_CALLS = """
 import signal
 os.pidfd_open, os.memfd_create = lambda pid, flags=0: pidfd_open(pid), memfd_create
 signal.pidfd_send_signal = pidfd_send_signal
+
+def pwritev(fd, buffers, offset, flags=0, plain=os.pwritev):
+    written = plain(fd, buffers, offset)
+    if flags:
+        os.fdatasync(fd)
+    return written
+
+os.pwritev, os.RWF_DSYNC = pwritev, RWF_DSYNC
 """
 
 
