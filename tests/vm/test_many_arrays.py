@@ -8,6 +8,7 @@ from itertools import product
 
 import pytest
 
+from mdcluster.scheduling.scheduler import IDLE_THREADS_MAX
 from tests.vm.cluster.counted_daemon import KINDS
 from tests.vm.cluster.many_arrays import ManyArrays, booted
 from tests.vm.lab.fencing import FenceMode
@@ -107,5 +108,7 @@ def test_eight_times_the_arrays_cost_at_most_ten_times_as_much(kernel):
     assert not [(event, kind) for event, kind in checked if many[event][kind] > limit(event, kind)]
 
     waiting = many["waiting"]
+    # The scheduler's idle threads end between two scans, so each scan starts them anew.
+    waiting["threads"] -= waiting["scans"] * IDLE_THREADS_MAX
     rates = {kind: waiting[kind] / waiting["seconds"] / (MANY // 2) for kind in KINDS}
     assert not {kind: rate for kind, rate in rates.items() if rate > WAITING_RATES_MAX[kind]}
