@@ -187,7 +187,10 @@ def _with_owners_move(failover: Failover, scene: Scene) -> Failover:
     ]
     if able:
         target = scene.ready[scene.best_of([x for x in able if x in hosts.holders] or able)]
-        move = Move(source, target.node, is_cold=True, takes_ownership=True)
+        # A guest that counts as off may just have started, and only a cold move may shut it down.
+        asked = (moves.wish_of(failover, one, scene) for one in bound.values())
+        is_cold = not bound or any(wish and wish.is_cold for wish in asked)
+        move = Move(source, target.node, is_cold=is_cold, takes_ownership=True)
         return moves.begun(failover, move, target, [one.uuid for one in bound.values()])
     if not wanted or _may_get_better(failover, scene):
         return failover
