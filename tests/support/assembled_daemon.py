@@ -121,7 +121,10 @@ def _stand_ins(base: Path) -> dict[str, object]:
 
 @asynccontextmanager
 async def assembled_daemon(base: Path, driver: str) -> AsyncIterator[Daemon]:
-    """Run a single voter until it is the writer. With the embedded driver, it has an array."""
+    """Run a single voter until it is the writer and has opened its witness.
+
+    With the embedded driver, it has an array.
+    """
     base.mkdir()
     with ExitStack() as patches:
         for name, stand_in in _stand_ins(base).items():
@@ -134,6 +137,8 @@ async def assembled_daemon(base: Path, driver: str) -> AsyncIterator[Daemon]:
             await wait_until(lambda: "READY=1" in states or running.done())
             assert not running.done(), running.result()
             await wait_until(lambda: service._core.node.election.ready)
+            # The witness is opened at a later poll, once the cluster has its UUID.
+            await wait_until(lambda: service._network.witnesses._clients)
             if driver == "embedded":
                 await daemon.write_to_new_array()
             yield daemon
