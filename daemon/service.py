@@ -100,6 +100,7 @@ class Service:
             core.node, core.runtime, network.peers.mesh, lambda: live.settings
         )
         self._failover.start()
+        effects.executor.before_start = self._failover.before_start
         owned.push_async_callback(self._failover.close)
         self._network, self._can_reload = network, True
         checks, advice = [self._failover.findings], [self._failover.queries.advice]

@@ -65,6 +65,18 @@ def migrate(story, name, target):
     assert "does not run it on this host" in shell(source, f"virsh start {name}", 1)
 
 
+def refuse_a_host_without_the_lock(story, name, target):
+    """LVM must be locked before the array is there, so this host never starts the array."""
+    lock = "mkdir -p /run/lock/lvm; systemd-run -u hog flock /run/lock/lvm/V_guests sleep infinity"
+    shell(target, lock)
+    with story.event("a host cannot lock LVM"):
+        said = shell(story.places[name], f"mdcadm --failover-move {name} {target.name}", 1)
+    assert "keeps the volume group guests locked" in said
+    assert "md_pool" not in target.run("dmesg").out
+    assert "md_pool" in story.places[name].run("dmesg").out
+    shell(target, "systemctl stop hog")
+
+
 def install_elsewhere(story, name, host):
     """Only the owner may add a volume or a guest, so the host first takes that role."""
     with story.event(f"{name} is installed on {host.name}", booted=[name]):
@@ -210,6 +222,7 @@ def test_each_guest_has_its_own_place(lab):
         hosts.install()
         story = Story(hosts)
         protect(story)
+        refuse_a_host_without_the_lock(story, "db", second)
         migrate(story, "db", second)
         install_elsewhere(story, "dns", third)
         grow_a_volume(story, "db")

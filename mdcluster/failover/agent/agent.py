@@ -33,6 +33,7 @@ from mdcluster.failover.model.questions import (
     ADDRESS_CLAIMS,
     DEPARTURE,
     FATAL_PROBLEMS,
+    LOCK_GROUPS,
     MIGRATION_OBSTACLE,
     OTHER_USERS,
     POWER,
@@ -50,6 +51,7 @@ from mdcluster.failover.model.records import (
     Transient,
     json_line,
 )
+from mdcluster.failover.parts.layers import lock_for_join
 from mdcluster.fence.service_locks import ServiceLocks
 
 log = logging.getLogger("mdcluster.daemon")
@@ -134,7 +136,9 @@ class Agent:
         return not self._daemons and self._host.now_ms() >= self._awaits_daemon_until_ms
 
     def _sleep_s(self) -> float | None:
-        if self._daemons and not self._live_runs and self._saved == self._report():
+        # Nothing announces the end of a lock's keeper, after which the agent must let go too.
+        is_idle = not (self._live_runs or self._host.lvm_locks.holds_any)
+        if self._daemons and is_idle and self._saved == self._report():
             has_addresses = any(spec.address for spec in self._plan.candidacies)
             return link_watch.POLL_MS / 1000 if has_addresses else None
         left_ms = self._host.lease_left_ms()
@@ -156,7 +160,7 @@ class Agent:
         self._list_guests()
         self._steer_runs()
         self._locks.hold_only({run.progress.job.lock for run in self._live_runs} - {""})
-        self._host.lvm_locks.follow(plan.jobs)
+        self._host.lvm_locks.follow((*plan.jobs, *plan.joins))
         self._links.poll(self._specs(), plan.setup)
         for run in self._runs.values():
             run.report_fault(self._links.fault(run.progress.job.spec))
@@ -280,6 +284,8 @@ class Agent:
             return await MIGRATION_OBSTACLE.reply(request, self._migration_obstacle)
         if DEPARTURE.is_asked_by(request):
             return await DEPARTURE.reply(request, self._departure)
+        if LOCK_GROUPS.is_asked_by(request):
+            return await LOCK_GROUPS.reply(request, self._lock_groups)
         if POWER.is_asked_by(request):
             return await POWER.reply(request, self._power)
         if TRANSIENT.is_asked_by(request):
@@ -307,6 +313,11 @@ class Agent:
         return await obstacles.of_departure(
             self._host, self._commands, run.progress, (move.guests, move.peer), run.volumes.anchor
         )
+
+    async def _lock_groups(self, failover: str) -> str | None:
+        problem = await lock_for_join(self._host, failover)
+        self._wake.set()
+        return problem
 
     async def _power(self, request: PowerRequest) -> str | None:
         run = self._runs.get(request.failover)

@@ -33,6 +33,7 @@ class Notice(NamedTuple):
     keeper_pid: int
     text: str
     is_refusal: bool  # Otherwise the command goes on waiting.
+    awaits_arrays: bool = False  # The host is about to get them.
 
     @classmethod
     def read(cls, path: Path) -> Self | None:
@@ -79,7 +80,7 @@ def keep(notice_path: Path, lock_path: Path, array_sizes: list[Path]) -> None:
         notice = Notice.read(notice_path)
         if notice is None or notice.keeper_pid != os.getpid():
             return
-        if not any(map(_has_size, array_sizes)):
+        if not (notice.awaits_arrays or any(map(_has_size, array_sizes))):
             notice_path.unlink(missing_ok=True)
             return
         # A read of /proc/locks stalls all locking on the host. By default, a writer has this file.

@@ -23,7 +23,7 @@ from mdcluster.core.model.failover import Duty, LayerKind
 from mdcluster.failover.host.lvm_keeper import Notice
 from mdcluster.failover.host.lvm_settings import Run, locking_directory
 from mdcluster.failover.host.stack import Devices
-from mdcluster.failover.model.records import Assignment, Job, Mailbox, Spec
+from mdcluster.failover.model.records import Assignment, Job, Join, Mailbox, Spec
 from mdcluster.host.files import Sync, replace_file
 
 log = logging.getLogger("mdcluster.daemon")
@@ -68,6 +68,13 @@ class _Lock(NamedTuple):
     fd: int
     path: Path
     keeper: subprocess.Popen[bytes]
+    devices: Devices
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the keeper has ended, and the host lacks the arrays."""
+        devices = self.devices
+        return self.keeper.poll() is not None and not any(map(devices.exists, devices.arrays))
 
 
 class VolumeGroupLocks:
@@ -84,6 +91,10 @@ class VolumeGroupLocks:
     def holds(self, group: str) -> bool:
         """Return whether the agent's own LVM commands would wait in vain for the lock."""
         return group in self._noted
+
+    @property
+    def holds_any(self) -> bool:
+        return bool(self._noted)
 
     async def lock(
         self, run: Run, group: str, devices: Devices, spec: Spec, assignment: Assignment
@@ -125,7 +136,7 @@ class VolumeGroupLocks:
             os.close(fd)
             raise
         self._close(group)
-        self._locks[group] = _Lock(fd, path, keeper)
+        self._locks[group] = _Lock(fd, path, keeper, devices)
         self._noted.add(group)
         try:
             self._write(group, keeper.pid, spec, assignment)
@@ -134,7 +145,9 @@ class VolumeGroupLocks:
             keeper.stdin.close()
 
     def _write(self, group: str, keeper_pid: int, spec: Spec, assignment: Assignment) -> None:
-        notice = _notice(keeper_pid, group, spec, assignment, self._mailbox.plan().setup.node)
+        plan = self._mailbox.plan()
+        notice = _notice(keeper_pid, group, spec, assignment, plan.setup.node)
+        notice = notice._replace(awaits_arrays=any(group in groups_of(x.spec) for x in plan.joins))
         if notice != Notice.read(path := self._notice_path(group)):
             replace_file(path, json.dumps(notice).encode(), Sync.NOTHING)
 
@@ -149,10 +162,11 @@ class VolumeGroupLocks:
             os.close(lock.fd)
             self._dismissed.append(lock.keeper)
 
-    def follow(self, jobs: Iterable[Job]) -> None:
+    def follow(self, jobs: Iterable[Job | Join]) -> None:
         """Bring the notices up to date, and release the locks that no failover needs any longer.
 
         The lock of a failover that has stopped here lasts as long as this host has the arrays.
+        Joins must come last, because the job of an earlier run stays in the plan.
         """
         self._dismissed = [one for one in self._dismissed if one.poll() is None]
         by_group = {group: job for job in jobs for group in groups_of(job.spec)}
@@ -161,8 +175,8 @@ class VolumeGroupLocks:
             with suppress(OSError):  # The next tick tries again.
                 notice = Notice.read(self._notice_path(group))
                 is_alone = job and job.assignment.share is None and job.assignment.may_change
-                has_left = notice is None and (lock is None or lock.keeper.poll() is not None)
-                if job is None or is_alone or has_left:
+                has_left = notice is None and (lock is None or lock.is_abandoned)
+                if job is None or is_alone or (has_left and not isinstance(job, Join)):
                     self.release(group)
                 elif notice:
                     self._write(group, notice.keeper_pid, job.spec, job.assignment)

@@ -73,6 +73,8 @@ POWER: Final[Question[PowerRequest, str | None]] = _keyed_question(
     "power", record(PowerRequest), FINDING
 )
 """Start or shut down a guest that is placed here. The answer says why that is impossible."""
+LOCK_GROUPS: Final[Question[str, str | None]] = _keyed_question("lock", TEXT, FINDING)
+"""Lock the volume groups of the `Join` with this key. The answer says why that is impossible."""
 OTHER_USERS: Final[Question[str, list[str]]] = _keyed_question("users", TEXT, TEXTS)
 """The users of the arrays of the failover with this key, besides its services."""
 TRANSIENT: Final[Question[str, Transient | None]] = _keyed_question(

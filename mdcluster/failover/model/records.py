@@ -215,6 +215,14 @@ class Job(NamedTuple):
         return self._replace(action=max(self.action, action, key=urgency.index))
 
 
+class Join(NamedTuple):
+    """A failover whose arrays this host is getting beside other hosts, until it has a `Job`."""
+
+    group: str
+    spec: Spec
+    assignment: Assignment
+
+
 class StoredBundle(NamedTuple):
     uuid: str
     digest: str  # the name of its file in the mailbox; '' if the newest bundle cannot be read
@@ -265,6 +273,7 @@ class Plan(NamedTuple):
     guests: tuple[ListedGuest, ...] = ()  # those of the failovers that may come to this host
     array_names: tuple[str, ...] = ()  # all of the cluster's, while a failover here has guests
     guest_orders: tuple[GuestOrder, ...] = ()
+    joins: tuple[Join, ...] = ()
 
 
 class Change(NamedTuple):

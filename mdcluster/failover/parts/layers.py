@@ -27,12 +27,29 @@ from mdcluster.failover.parts.part import PartError, ServicePart
 from mdcluster.failover.parts.volume_guards import VolumeGuards, mapped_name
 
 LOCK_RETRY_S: Final = 0.5
+JOIN_LOCK_ATTEMPTS: Final = 6
 _PLAIN_TYPES: Final = ("linear", "striped")
 
 
 def devices_of(host: Host, setup: HostSetup, spec: Spec) -> Devices:
     unmounted = (one.array for one in spec.volumes if one.is_array and not one.mount_point)
     return Devices(host.root, (host.device(array, setup) for array in unmounted))
+
+
+async def lock_for_join(host: Host, failover: str) -> str | None:
+    """Lock the volume groups of a failover whose arrays are about to start, or say why not."""
+    plan = host.mailbox.plan()
+    if (join := next((one for one in plan.joins if one.group == failover), None)) is None:
+        return f"the failover agent has no order to lock LVM; is {host.mailbox.run_dir} full?"
+    run, devices = host.commands_of("agent").run, devices_of(host, plan.setup, join.spec)
+    for name in groups_of(join.spec):
+        for _ in range(JOIN_LOCK_ATTEMPTS):
+            if await host.lvm_locks.lock(run, name, devices, join.spec, join.assignment):
+                break
+            await asyncio.sleep(LOCK_RETRY_S)
+        else:
+            return f"another program keeps the volume group {name} locked; see lslocks"
+    return None
 
 
 def name_clashes(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:

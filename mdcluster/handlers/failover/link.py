@@ -18,7 +18,7 @@ from mdcluster.core.model import failover as model
 from mdcluster.core.model.failover import Action, Readiness, ServiceState
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
-from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
+from mdcluster.core.rules.failover.lifecycle import clipped, failover_of, holder_of
 from mdcluster.core.rules.forecast.facts import Difference
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.guests.reactions import facts_of, statuses_of
@@ -43,6 +43,7 @@ from mdcluster.fence.service_locks import lock_path
 from mdcluster.handlers.failover.arrivals import Arrivals
 from mdcluster.handlers.failover.guest_checks import Inspector
 from mdcluster.handlers.failover.guest_memory import GuestMemory
+from mdcluster.handlers.failover.joins import pending_joins
 from mdcluster.handlers.failover.joint_shutdown import JointShutdown
 from mdcluster.handlers.failover.launcher import POLL_S, Launcher
 from mdcluster.handlers.failover.pools import Pools
@@ -70,6 +71,7 @@ from mdcluster.scheduling.tasks import start_job, start_monitor
 log = logging.getLogger("mdcluster.daemon")
 
 CHECK_TIMEOUT_S: Final = 28.0
+LOCK_TIMEOUT_S: Final = 9.0
 MIGRATION_CHECK_TIMEOUT_S: Final = 55.0
 POWER_TIMEOUT_S: Final = 145.0
 USERS_TIMEOUT_S: Final = 9.0
@@ -258,6 +260,7 @@ class AgentLink:
         )
         plan = plan._replace(pools=self._pools.orders(), guests=self._pools.listed_guests())
         plan = plan._replace(guest_orders=(*self._sets.guest_orders(plan.pools),))
+        plan = plan._replace(joins=pending_joins(self._node, self._jobs, self._spec_of))
         if plan.pools:
             plan = plan._replace(array_names=self.guest_checks.array_names)
         has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
@@ -279,6 +282,18 @@ class AgentLink:
             if self._next_publish:
                 self._next_publish.cancel()
             self._next_publish = asyncio.get_running_loop().call_later(RETRY_S, self.publish)
+
+    async def before_start(self, array: ArrayId) -> str | None:
+        """Lock LVM if this node gets the array beside a pool's other holders, or say why not."""
+        failover = holder_of(self._node.stable_state.cluster, array)
+        joins = pending_joins(self._node, self._jobs, self._spec_of)
+        if failover is None or all(join.group != failover.key for join in joins):
+            return None
+        self.publish()
+        try:
+            return await self._ask_within(questions.LOCK_GROUPS, failover.key, LOCK_TIMEOUT_S)
+        except MdclusterError as error:
+            return f"cannot lock the volume groups: {error}"
 
     def _ring(self) -> None:
         agent = self._agent

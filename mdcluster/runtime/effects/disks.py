@@ -25,7 +25,7 @@ class DiskEffects:
     _ownership: OwnershipGuard
     _copy_checks: CopyChecks
     _reservations: MemberReservations | None
-    _start_problem: Callable[[], Awaitable[str | None]]  # why this host can start no array
+    _start_problem: Callable[[ArrayId], Awaitable[str | None]]  # why this host cannot start it
 
     def handlers(self) -> Handlers:
         return {
@@ -98,7 +98,8 @@ class DiskEffects:
         result = await self._disks.verifier.prepare(effect.claims, named=effect.paths_are_local)
         # Every start begins with this round, so a refusal here leaves nothing to undo. The writer
         # still needs this node's view of the members, to recognise another node's old copies.
-        if not (reshape or self._run.is_running(array)) and (unfit := await self._start_problem()):
+        is_start = not (reshape or self._run.is_running(array))
+        if is_start and (unfit := await self._start_problem(array)):
             return events.Prepared(effect.op, unfit, result.found, result.missing)
         targets = {claim.device: claim.path for claim in effect.claims if claim.nonce}
         if (

@@ -57,7 +57,8 @@ class Executor:
         may_skip_blank: Callable[[], bool],
         start_problem: Callable[[], Awaitable[str | None]],
     ) -> None:
-        self._fencing = fencing
+        self._fencing, self._host_problem = fencing, start_problem
+        self.before_start: Callable[[ArrayId], Awaitable[str | None]] | None = None
         self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
         self._run = run = Runner(driver, applier, feed, on_fatal_error)
         for array in (inherited := set(inherited)):
@@ -68,7 +69,7 @@ class Executor:
         self._effect_handlers: Handlers = {
             **self._ownership.handlers(),
             **self._commits.handlers(),
-            **DiskEffects(run, driver, disks, *guards, start_problem).handlers(),
+            **DiskEffects(run, driver, disks, *guards, self._start_problem).handlers(),
             **SuspensionEffects(run, driver).handlers(),
             **SyncEffects(
                 run, driver, disks, header_poller, saver_for_repair, may_skip_blank
@@ -101,6 +102,10 @@ class Executor:
 
     def on_foreign_stop(self, array: ArrayId) -> None:
         self._run.feed(events.StoppedUncleanly(array))
+
+    async def _start_problem(self, array: ArrayId) -> str | None:
+        problem = await self._host_problem()
+        return await self.before_start(array) if self.before_start and not problem else problem
 
     async def _on_applied(self, state: ArrayState) -> None:
         if self.on_applied is not None:

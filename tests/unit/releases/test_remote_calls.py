@@ -189,7 +189,7 @@ QUESTIONS = [
     (questions.TRANSIENT, "r", '{"transient": "r"}', [Transient()]),
 ]
 # An agent of the previous release gives an answer that cannot be read, which the daemon reports.
-NEW_QUESTIONS = {questions.DEPARTURE, questions.POWER}
+NEW_QUESTIONS = {questions.DEPARTURE, questions.LOCK_GROUPS, questions.POWER}
 
 
 @pytest.fixture(scope="module")

@@ -9,10 +9,12 @@ import pytest
 
 from mdcluster.core.model.failover import Action, Duty
 from mdcluster.core.model.places import Share
+from mdcluster.failover.host.lvm_keeper import Notice
 from mdcluster.failover.host.lvm_locks import VolumeGroupLocks
 from mdcluster.failover.host.stack import Devices
-from mdcluster.failover.model.records import Assignment, Job, Plan
-from mdcluster.failover.parts.layers import Layers
+from mdcluster.failover.model.records import Assignment, Job, Join, Plan
+from mdcluster.failover.parts import layers
+from mdcluster.failover.parts.layers import Layers, lock_for_join
 from tests.support.mapper_host import SETUP, SPEC, MapperHost
 
 LOCK = "run/own/V_my-vg"
@@ -124,3 +126,56 @@ async def test_the_lock_ends_when_the_host_has_given_up_the_arrays(host):
         host.host.lvm_locks.follow(jobs(HOLDER))  # The plan keeps the job of a host that has left.
         await asyncio.sleep(0.01)
     assert lvm_gets(host, fcntl.LOCK_EX)
+
+
+def plan_join(host, earlier=None):
+    """The host lacks the arrays. The plan may still have the job of its `earlier` run."""
+    host.write("sys/block/md_data/size", "0")
+    plan = Plan(SETUP, jobs=jobs(earlier) if earlier else (), joins=(Join("g", SPEC, HOLDER),))
+    host.mailbox.write(plan)
+    return (*plan.jobs, *plan.joins)
+
+
+@pytest.mark.parametrize("earlier", [None, HOLDER, Assignment()])
+async def test_a_joining_host_has_the_lock_before_the_arrays_even_without_the_agent(host, earlier):
+    entries = plan_join(host, earlier)
+    assert await lock_for_join(host.host, "g") is None
+    host.host.lvm_locks.follow(entries)
+    host.host.lvm_locks._close("my-vg")
+    with change(host) as command:
+        assert "only b may" in command.communicate()[1]
+
+
+async def test_a_join_keeps_its_lock_if_the_keeper_of_an_earlier_run_ends(host):
+    assert await lock(host)
+    locks = host.host.lvm_locks
+    host.write("sys/block/md_data/size", "0")
+    locks._locks["my-vg"].keeper.wait()
+    locks.follow(plan_join(host, HOLDER))
+    assert not lvm_gets(host, fcntl.LOCK_EX)
+
+    host.write("sys/block/md_data/size", "8")
+    host.mailbox.write(Plan(SETUP, jobs=jobs(HOLDER)))
+    locks.follow(jobs(HOLDER))
+    assert not lvm_gets(host, fcntl.LOCK_EX)
+
+
+@pytest.mark.parametrize("left", [(), jobs(HOLDER)])
+async def test_the_lock_of_a_join_that_is_called_off_ends(host, left):
+    plan_join(host)
+    assert await lock_for_join(host.host, "g") is None
+    assert Notice.read(host.mailbox.directory / "my-vg.lvm-notice").awaits_arrays
+    host.mailbox.write(Plan(SETUP, jobs=left))
+    while not lvm_gets(host, fcntl.LOCK_EX):
+        host.host.lvm_locks.follow(left)
+        await asyncio.sleep(0.01)
+    assert not host.host.lvm_locks.holds_any
+
+
+async def test_a_join_is_refused_while_the_group_cannot_be_locked(host, monkeypatch):
+    monkeypatch.setattr(layers, "LOCK_RETRY_S", 0)
+    assert "no order" in await lock_for_join(host.host, "g")
+    plan_join(host)
+    with (host.root / LOCK).open() as other:
+        fcntl.flock(other, fcntl.LOCK_EX)
+        assert "keeps the volume group my-vg locked" in await lock_for_join(host.host, "g")

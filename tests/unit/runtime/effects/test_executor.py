@@ -688,6 +688,15 @@ async def test_an_unfit_host_refuses_only_the_rounds_of_arrays_that_it_does_not_
     await rig.wait_for_events(Prepared(OP + 1, "", (), ()))
 
 
+async def test_a_start_is_refused_if_the_step_before_it_fails(rig):
+    async def before_start(array):
+        return f"cannot lock {array}"
+
+    rig.executor.before_start, rig.driver.running = before_start, False
+    rig.start(PrepareDevices(OP, ARRAY, (DeviceClaim(DEVICE, "/dev/a", b""),), False))
+    await rig.wait_for_events(Prepared(OP, f"cannot lock {ARRAY}", (), ()))
+
+
 async def test_a_reshape_is_refused_while_a_member_failure_is_pending(rig: Rig) -> None:
     """A committed reshape would deadlock: it waits for a failed write that waits for its apply."""
     await run_an_array(rig)
