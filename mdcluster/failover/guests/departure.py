@@ -25,19 +25,19 @@ class Departure:
     Create it before the migration begins, because it ignores the lines that the log already has.
     """
 
-    def __init__(self, log: Path, is_running: Callable[[], bool]) -> None:
-        """`log` is libvirt's log of the guest. `is_running` tells whether its QEMU lives here."""
-        self._log, self._is_running = log, is_running
+    def __init__(self, log: Path, can_execute: Callable[[], bool]) -> None:
+        """`log` is libvirt's log of the guest. `can_execute` concerns its QEMU on this host."""
+        self._log, self._can_execute = log, can_execute
         self._before: os.stat_result | None = None
         with suppress(OSError):
             self._before = log.stat()
 
     async def wait(self) -> None:
-        """Return once the log says that the guest has migrated, and its QEMU here has ended.
+        """Return once the log says that the guest has migrated, and its QEMU here is exiting.
 
         This never returns if the migration fails, or if the log is missing or has been replaced.
         """
-        while not self._is_logged() or self._is_running():  # noqa: ASYNC110 - these are files
+        while not self._is_logged() or self._can_execute():  # noqa: ASYNC110 - these are files
             await asyncio.sleep(POLL_S)
 
     def _is_logged(self) -> bool:

@@ -21,7 +21,9 @@ from mdcluster.host.blockdev import read_attribute
 from mdcluster.host.processes import entries, stat_fields
 
 _PROC: Final = Path("/proc")
+_FLAGS_FIELD: Final = 6
 _START_TIME_FIELD: Final = 19
+_PF_EXITING: Final = 0x4
 
 
 class Qemu(NamedTuple):
@@ -35,10 +37,20 @@ class Qemu(NamedTuple):
 
         The first thread of a killed QEMU can end while another still waits for its I/O.
         """
+        return bool(self._living_threads())
+
+    @property
+    def can_execute(self) -> bool:
+        """Whether any thread has not begun to exit. Freeing a large guest's memory takes seconds
+        after that, in which the process still lives."""
+        return any(not int(one[_FLAGS_FIELD]) & _PF_EXITING for one in self._living_threads())
+
+    def _living_threads(self) -> list[list[str]]:
+        """Return the fields of each one's `stat` file."""
         process = _PROC / str(self.pid)
-        states = (stat_fields(task)[:1] for task in entries(process / "task"))
+        threads = [stat_fields(task) for task in entries(process / "task")]
         is_same = _start_time(process) == self.start_time
-        return is_same and any(state not in ([], ["Z"], ["X"]) for state in states)
+        return [one for one in threads if is_same and one[:1] not in ([], ["Z"], ["X"])]
 
 
 def find_qemu(files: LibvirtFiles, guest: str) -> Qemu | None:
@@ -84,7 +96,10 @@ class QemuWatch:
         return False
 
     def departure(self, guest: str) -> Departure:
-        return Departure(self._files.log_file(guest), lambda: self.is_running(guest))
+        def can_execute() -> bool:
+            return (qemu := self._qemu(guest)) is not None and qemu.can_execute
+
+        return Departure(self._files.log_file(guest), can_execute)
 
     def has_migrated(self, guest: str) -> bool:
         """Return whether the guest's log ends with its migration to another host."""

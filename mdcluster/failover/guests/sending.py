@@ -2,8 +2,8 @@
 
 If the target's last reply is lost, libvirt lets the guest keep running on this host, although the
 target has a complete copy. So the copy arrives paused. This host resumes it only after the
-migration has ended the guest's QEMU here. The caller sees to it that a copy which is never resumed
-is killed.
+migration has made the guest's QEMU here exit. The caller sees to it that a copy which is never
+resumed is killed.
 """
 
 import asyncio

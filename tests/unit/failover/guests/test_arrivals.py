@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from mdcluster.core.model.failover import Duty
-from mdcluster.failover.guests import departure, sending
+from mdcluster.failover.guests import departure, processes, sending
 from mdcluster.failover.guests.bundles import expanded
 from mdcluster.failover.guests.reactions import statuses_of
 from mdcluster.failover.model.records import DutyProgress
@@ -155,3 +155,24 @@ async def test_a_departure_needs_a_new_line_in_the_log_and_the_end_of_qemu(tmp_p
         for _ in range(3):
             await asyncio.sleep(0)
     assert waiting.done()
+
+
+@pytest.mark.parametrize(
+    ("threads", "is_alive", "can_execute"),
+    [
+        ([("S", 0x400000), ("R", 0x400040)], True, True),
+        ([("Z", 0x400004), ("R", 0x400040)], True, True),
+        ([("Z", 0x400004), ("R", 0x400044)], True, False),
+        ([("Z", 0x400004)], False, False),
+    ],
+)
+def test_a_qemu_that_only_frees_its_memory_cannot_execute(
+    tmp_path, monkeypatch, threads, is_alive, can_execute
+):
+    monkeypatch.setattr(processes, "_PROC", tmp_path)
+    for number, (state, flags) in enumerate(threads, 7):
+        (task := tmp_path / f"7/task/{number}").mkdir(parents=True)
+        (task / "stat").write_text(f"{number} (CPU 0) {state} 1 7 7 0 -1 {flags}{' 0' * 12} 55")
+    (tmp_path / "7/stat").symlink_to("task/7/stat")
+    qemu = processes.Qemu(7, "55", "")
+    assert (qemu.is_alive, qemu.can_execute) == (is_alive, can_execute)
