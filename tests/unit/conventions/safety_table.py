@@ -690,6 +690,10 @@ RISKS: dict[str, Fault | Declared] = {
     "Somebody reaches the cluster's port": Fault("Beyond a flood, that needs a stolen key."),
     "Hosts use a shared array without a lock manager": Declared(
         "A shared array states that its software keeps the hosts apart, as on any shared disk."),
+    "A host outside the cluster runs the array": Declared(
+        "No node can check such a host, so the command states that none uses the disks."),
+    "You resume a guest that a migration has paused": Declared(
+        "Resuming it by hand states that its other copy has ended."),
     "You shrink the volume of a guest on another host": Declared(
         "lvreduce asks whether the data of an open volume may be destroyed."),
     "You give an exclusive array a second owner": Declared(
