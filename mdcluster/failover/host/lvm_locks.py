@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import mdcluster
-from mdcluster.core.model.failover import Duty, LayerKind
+from mdcluster.core.model.failover import Action, Duty, LayerKind
 from mdcluster.failover.host.lvm_keeper import Notice
 from mdcluster.failover.host.lvm_settings import Run, locking_directory
 from mdcluster.failover.host.stack import Devices
@@ -70,11 +70,13 @@ class _Lock(NamedTuple):
     keeper: subprocess.Popen[bytes]
     devices: Devices
 
-    @property
-    def is_abandoned(self) -> bool:
-        """Whether the keeper has ended, and the host lacks the arrays."""
-        devices = self.devices
-        return self.keeper.poll() is not None and not any(map(devices.exists, devices.arrays))
+    def is_abandoned(self, job: Job, notice: Notice | None) -> bool:
+        """Return whether the keeper has ended, and the host has given up the job's arrays."""
+        if self.keeper.poll() is None:
+            return False
+        # The keeper deletes the notice when the arrays go. A user may have activated them since.
+        has_left = notice is None and job.action is not Action.RUN
+        return has_left or not any(map(self.devices.exists, self.devices.arrays))
 
 
 class VolumeGroupLocks:
@@ -147,7 +149,14 @@ class VolumeGroupLocks:
     def _write(self, group: str, keeper_pid: int, spec: Spec, assignment: Assignment) -> None:
         plan = self._mailbox.plan()
         notice = _notice(keeper_pid, group, spec, assignment, plan.setup.node)
-        notice = notice._replace(awaits_arrays=any(group in groups_of(x.spec) for x in plan.joins))
+        if any(group in groups_of(join.spec) for join in plan.joins):
+            notice = notice._replace(awaits_arrays=True)
+        elif not notice.is_refusal and any(
+            job.spec.name == spec.name and job.action is not Action.RUN for job in plan.jobs
+        ):
+            # A waiting command could keep the arrays open, and so wait for ever.
+            text = f"this host is giving up the volume group {group}; see mdcadm --cluster"
+            notice = Notice(keeper_pid, text, is_refusal=True)
         if notice != Notice.read(path := self._notice_path(group)):
             replace_file(path, json.dumps(notice).encode(), Sync.NOTHING)
 
@@ -166,20 +175,29 @@ class VolumeGroupLocks:
         """Bring the notices up to date, and release the locks that no failover needs any longer.
 
         The lock of a failover that has stopped here lasts as long as this host has the arrays.
-        Joins must come last, because the job of an earlier run stays in the plan.
         """
         self._dismissed = [one for one in self._dismissed if one.poll() is None]
-        by_group = {group: job for job in jobs for group in groups_of(job.spec)}
+        ranked = sorted(jobs, key=self._rank) if self._noted else ()
+        by_group = {group: job for job in ranked for group in groups_of(job.spec)}
         for group in [*self._noted]:
             job, lock = by_group.get(group), self._locks.get(group)
             with suppress(OSError):  # The next tick tries again.
                 notice = Notice.read(self._notice_path(group))
                 is_alone = job and job.assignment.share is None and job.assignment.may_change
-                has_left = notice is None and (lock is None or lock.is_abandoned)
-                if job is None or is_alone or (has_left and not isinstance(job, Join)):
+                has_left = isinstance(job, Job) and (
+                    lock.is_abandoned(job, notice) if lock else notice is None
+                )
+                if job is None or is_alone or has_left:
                     self.release(group)
                 elif notice:
                     self._write(group, notice.keeper_pid, job.spec, job.assignment)
+
+    def _rank(self, job: Job | Join) -> int:
+        """Of those that name a group, the highest counts. The job of an earlier run stays in the
+        plan, even after its group has passed to another failover."""
+        if isinstance(job, Join):
+            return 3
+        return 2 if job.action is Action.RUN else int(job.spec in self._mailbox.plan().candidacies)
 
 
 def _is_at(fd: int, path: Path) -> bool:

@@ -48,8 +48,12 @@ async def lock_for_join(host: Host, failover: str) -> str | None:
                 break
             await asyncio.sleep(LOCK_RETRY_S)
         else:
-            return f"another program keeps the volume group {name} locked; see lslocks"
+            return _kept_locked(name)
     return None
+
+
+def _kept_locked(group: str) -> str:
+    return f"another program keeps the volume group {group} locked; see lslocks"
 
 
 def name_clashes(host: Host, setup: HostSetup, spec: Spec) -> Iterator[str]:
@@ -323,3 +327,12 @@ class Layers(ServicePart):
         if units := luks_units(self._spec):
             # In a shutdown, systemd stops these units only after the daemon.
             await self._commands.run("systemctl", "stop", "--no-block", "--", *units)
+        await self._lock_for_heir()
+
+    async def _lock_for_heir(self) -> None:
+        """Another holder gets the owner's role once this host is down, but still has the arrays."""
+        locks, assignment = self._host.lvm_locks, self._assignment
+        for name in groups_of(self._spec) if assignment.share else ():
+            await locks.lock(self._commands.run, name, self._devices, self._spec, assignment)
+            if not locks.holds(name):
+                raise PartError(_kept_locked(name))

@@ -264,8 +264,9 @@ class AgentLink:
         if plan.pools:
             plan = plan._replace(array_names=self.guest_checks.array_names)
         has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
-        # The agent must also run once more to remove the unit files of the last failover.
-        if has_work or self._recent_checks or self._written.candidacies:
+        # The agent must also run once more to remove the last failover's unit files and LVM locks.
+        has_remains = bool(self._written.candidacies or self._written.joins)
+        if has_work or self._recent_checks or has_remains:
             self._is_needed.set()
         elif self._agent:
             self._is_needed.clear()

@@ -1,7 +1,9 @@
 """A host that is getting a pool's arrays beside other hosts must have LVM locked."""
 
+import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -19,7 +21,8 @@ from mdcluster.core.model.failover import (
     Volume,
 )
 from mdcluster.core.model.ids import Incarnation
-from mdcluster.failover.model.records import Job, Spec
+from mdcluster.failover.model.records import Job, Plan, Report, Spec
+from mdcluster.handlers.failover import link
 from mdcluster.handlers.failover.joins import pending_joins
 
 LAYERS = (Layer(LayerKind.LVM, "guests"),)
@@ -64,3 +67,18 @@ def test_no_other_host_joins():
     assert not joins_of_b(replace(ALONE, ownership=Ownership(B, (7,), Stage.STARTING)))
     assert not joins_of_b(with_b(), is_kernel=False)
     assert not joins_of_b(replace(with_b(), config=FailoverConfig(replace(SERVICES, layers=()))))
+
+
+async def test_the_agent_learns_the_end_of_a_join_on_a_host_that_is_no_candidate_any_more(
+    monkeypatch,
+):
+    """Otherwise the lock's keeper would wait for the arrays for ever."""
+    made = MagicMock(_jobs={}, _reboot_reason="", _recent_checks=0, _report=Report())
+    made._written, made._is_needed = Plan(candidacies=(SPEC,)), asyncio.Event()
+    made._candidacies.return_value = made._pools.orders.return_value = ()
+    for joins in [joins_of_b(with_b())] * 2 + [()]:
+        monkeypatch.setattr(link, "pending_joins", Mock(return_value=joins))
+        link.AgentLink.publish(made)
+    assert not made._written.joins
+    link.AgentLink.publish(made)
+    assert not made._is_needed.is_set()

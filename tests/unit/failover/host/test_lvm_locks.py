@@ -12,14 +12,16 @@ from mdcluster.core.model.places import Share
 from mdcluster.failover.host.lvm_keeper import Notice
 from mdcluster.failover.host.lvm_locks import VolumeGroupLocks
 from mdcluster.failover.host.stack import Devices
-from mdcluster.failover.model.records import Assignment, Job, Join, Plan
+from mdcluster.failover.model.records import Assignment, Job, Join, Plan, VolumeSpec
 from mdcluster.failover.parts import layers
 from mdcluster.failover.parts.layers import Layers, lock_for_join
+from mdcluster.failover.parts.part import PartError
 from tests.support.mapper_host import SETUP, SPEC, MapperHost
 
 LOCK = "run/own/V_my-vg"
 HOLDER = Assignment(1, Duty.SHARE, share=Share("b"))
 MOVING_OWNER = Assignment(2, Duty.SHARE, share=Share("a", is_owner=True))
+OWNER = Assignment(3, Duty.SHARE, share=Share("a", is_owner=True, may_change=True))
 
 
 def jobs(assignment):
@@ -179,3 +181,57 @@ async def test_a_join_is_refused_while_the_group_cannot_be_locked(host, monkeypa
     with (host.root / LOCK).open() as other:
         fcntl.flock(other, fcntl.LOCK_EX)
         assert "keeps the volume group my-vg locked" in await lock_for_join(host.host, "g")
+
+
+def plan_stop(host, assignment):
+    stopped = (jobs(assignment)[0].escalated(Action.STOP),)
+    host.mailbox.write(Plan(SETUP, jobs=stopped))
+    return stopped
+
+
+async def test_an_owner_locks_the_group_before_it_is_down_and_an_heir_gets_its_role(host):
+    stopped = plan_stop(host, OWNER)
+    with (host.root / LOCK).open() as lvremove:
+        fcntl.flock(lvremove, fcntl.LOCK_EX)
+        with pytest.raises(PartError, match="keeps the volume group my-vg locked"):
+            await host.layers.stop()
+    await host.layers.stop()
+    host.host.lvm_locks.follow(stopped)
+    assert not lvm_gets(host, fcntl.LOCK_EX)
+    with change(host) as command:  # A waiting command would keep the arrays open.
+        assert "this host is giving up" in command.communicate()[1]
+
+
+async def test_a_sole_owner_stops_without_the_lock(host):
+    plan_stop(host, Assignment())
+    await host.layers.stop()
+    assert lvm_gets(host, fcntl.LOCK_EX)
+
+
+async def test_the_lock_of_a_stopped_failover_ends_although_its_arrays_are_activated_again(host):
+    assert await lock(host)
+    host.write("sys/block/md_data/size", "0")
+    host.host.lvm_locks._locks["my-vg"].keeper.wait()
+    host.write("sys/block/md_data/size", "8")
+    host.host.lvm_locks.follow(plan_stop(host, HOLDER))
+    assert lvm_gets(host, fcntl.LOCK_EX)
+
+
+async def test_the_lock_of_a_join_that_is_called_off_ends_although_its_keeper_was_killed(host):
+    plan_join(host, HOLDER)
+    assert await lock_for_join(host.host, "g") is None
+    keeper = host.host.lvm_locks._locks["my-vg"].keeper
+    keeper.kill()
+    keeper.wait()
+    host.host.lvm_locks.follow(plan_stop(host, HOLDER))
+    assert lvm_gets(host, fcntl.LOCK_EX)
+
+
+async def test_the_old_job_of_a_failover_that_once_had_the_group_does_not_end_the_lock(host):
+    former = Job("f", 1, Action.STOP, SPEC._replace(volumes=(VolumeSpec("logs"),)))
+    assert await lock(host)
+    host.host.lvm_locks.follow((*jobs(HOLDER), former))
+    stopped = (*plan_stop(host, HOLDER), former)
+    host.mailbox.write(Plan(SETUP, (SPEC,), stopped))
+    host.host.lvm_locks.follow(stopped)
+    assert host.host.lvm_locks.holds("my-vg")
