@@ -105,6 +105,7 @@ BUGS = {
     "a_refusal_to_yield_is_ignored": (moves, "duty_error", lambda *_: None, "places-owner"),
     "a_new_share_has_no_new_turn": (places, "with_turn", lambda _, after: after, "places-owner"),
     "a_host_has_any_memory": (room, "free_mib", lambda _, mib, __: _plenty(mib), "places-memory"),
+    "joins_unawares": (FailoverReconciler, "_knows_holders", lambda *_: True, "places-join"),
     "nested_mounts_get_a_common_candidate": (nesting, "clashes", lambda *_: [], "nesting"),
     "an_occupied_node_is_eligible": (nesting, "occupied_nodes", lambda *_: {}, "nesting"),
     "nested_starts_race": (nesting, "takes_occupied_node", lambda *_: False, "nesting"),

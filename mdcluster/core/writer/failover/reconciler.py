@@ -365,8 +365,16 @@ class FailoverReconciler:
     def _joining(self, failover: Failover, node: Incarnation, progress: _Progress) -> Holder:
         placement, states = progress.placement, self._states(failover)
         spread, is_settled = places.is_spread(failover), self._is_settled(failover)
+        has_arrays = all(rules.join_epoch_of(state, node) for state in states)
+        if not (has_arrays or self._knows_holders(node.node)):
+            wake_in(self._env, self._env.timing.retry_min_ms)
+            return Holder(problem=placement.problem)
         epochs = placement.share(node, states, spread=spread) if is_settled else ()
         return Holder(problem=placement.problem, join_epochs=epochs)
+
+    def _knows_holders(self, node: NodeId) -> bool:
+        """A node locks LVM before a start only if its own cluster entry lists it as a holder."""
+        return node in self._commits.pipelines[CLUSTER_KEY].stored_by
 
     def _free_mib(self, without: Failover | None = None) -> dict[str, int]:
         name_of = self._env.name_of
