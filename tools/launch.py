@@ -1,6 +1,10 @@
-"""The `mdcadm` executable: `mdcadm.main` with the garbage collector tuned for a short process."""
+"""The `mdcadm` executable: `mdcadm.main`, without the work that only a lasting process needs."""
 
+import atexit
 import gc
+import os
+import sys
+lazy from mdcluster.tools.mdcadm import main
 
 _GC_THRESHOLD = 50_000
 """Allocations between garbage collections, set so high that short commands never collect."""
@@ -8,8 +12,18 @@ _GC_THRESHOLD = 50_000
 
 def mdcadm() -> int:
     gc.set_threshold(_GC_THRESHOLD)
-    from mdcluster.tools.mdcadm import main  # noqa: PLC0415  import after tuning the collector
-
+    code: int | None = None
+    # The first exit handler runs last, after all other handlers and the threads have ended.
+    atexit.register(lambda: code is None or _exit_at_once(code))
     code = main()
-    gc.freeze()  # Skip the garbage collections at interpreter exit.
     return code
+
+
+def _exit_at_once(code: int) -> None:
+    """Skip the interpreter's last step, which only frees every module and object."""
+    try:
+        sys.stdout.flush()
+        sys.stderr.flush()
+    except OSError, ValueError:  # The interpreter's own exit deals with a broken stream.
+        return
+    os._exit(code)

@@ -2,10 +2,10 @@
 
 import json
 import os
-import select
 import sys
-from contextlib import suppress
 from typing import Any, TextIO
+lazy import select
+lazy from contextlib import suppress
 
 from mdcluster.control.json_records import to_json
 from mdcluster.core.model.cures import cures_of

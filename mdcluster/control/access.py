@@ -3,9 +3,10 @@
 import asyncio
 import grp
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from mdcluster.control.credentials import Credentials, user_name
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.control.protocol import Request
 from mdcluster.control.verbs import Verb
 

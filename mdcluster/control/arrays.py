@@ -6,9 +6,9 @@
 
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import NamedTuple
 
 from mdcluster.control.failover import FailoverInfo
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.core.model.cures import Cure
 
 

@@ -1,8 +1,8 @@
 """Reply data of the `checkup` and `diagnostics` verbs."""
 
 from enum import StrEnum
-from typing import NamedTuple
 
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.formatting import plural
 
 

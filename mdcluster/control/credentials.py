@@ -5,7 +5,9 @@ import os
 import pwd
 import re
 import struct
-from typing import Final, NamedTuple
+from typing import Final
+
+from mdcluster.control.named_tuples import NamedTuple
 
 _UCRED: Final = struct.Struct("iII")
 _LOGIN_UID_UNSET: Final = 0xFFFFFFFF

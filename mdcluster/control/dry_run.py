@@ -1,6 +1,6 @@
 """Reply data of `--dry-run`: the steps that each node would take, in order."""
 
-from typing import NamedTuple
+from mdcluster.control.named_tuples import NamedTuple
 
 
 class NodePlan(NamedTuple):

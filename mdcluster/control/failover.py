@@ -4,8 +4,9 @@ Modes, states and causes are plain strings, so that a client can show those of a
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.control.remembered import FailedStartInfo
 
 FAULT_TEXTS: Final = {

@@ -5,9 +5,9 @@ Fields with a fixed set of values are strings, so that a client accepts those of
 
 from collections.abc import Sequence
 from enum import StrEnum
-from typing import NamedTuple
 
 from mdcluster.control.arrays import Health, WaitInfo
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.core.model.cures import Cure
 
 

@@ -1,6 +1,6 @@
 """Reply data of the `history` verb: the events that this node has recorded, oldest first."""
 
-from typing import NamedTuple
+from mdcluster.control.named_tuples import NamedTuple
 
 EVENTS_PER_PAGE_MAX = 100
 """The most events in one reply, chosen so that a fully escaped reply fits in `LINE_MAX_BYTES`."""

@@ -1,6 +1,6 @@
 """Reply data of the `member_io` verb. The counters never decrease while a node uses a member."""
 
-from typing import NamedTuple
+from mdcluster.control.named_tuples import NamedTuple
 
 
 class MemberCounters(NamedTuple):

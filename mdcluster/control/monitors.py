@@ -4,7 +4,8 @@ Times are ages, because the nodes' clocks may differ.
 """
 
 from enum import StrEnum
-from typing import NamedTuple
+
+from mdcluster.control.named_tuples import NamedTuple
 
 
 class Channel(StrEnum):

@@ -8,10 +8,11 @@ This module does no I/O and imports no third-party library, so that the client s
 """
 
 import json
-from typing import Any, NamedTuple
+from typing import Any
 
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import from_json, to_json
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.core.model import refusal_texts
 from mdcluster.core.model.cures import Cure
 from mdcluster.core.model.reasons import Code, Refusal, ReplyState

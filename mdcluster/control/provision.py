@@ -5,8 +5,9 @@ JSON line {"op": Op, "args": {...}} with the line {"result": ...} or {"error": t
 """
 
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import Final
 
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.errors import MdclusterError
 
 GREETING: Final = "mdcluster-provision "

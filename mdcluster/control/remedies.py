@@ -1,7 +1,9 @@
 """The changes that `mdclusterd --provision` offers to `mdcadm --doctor --fix` and `--setup`."""
 
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import Final
+
+from mdcluster.control.named_tuples import NamedTuple
 
 TRANSPORT_TIMEOUT_S: Final = 15
 MULTIPATH_TIMEOUT_S: Final = 5  # multipathd's own default

@@ -1,7 +1,6 @@
 """Reply data about the failed starts and fences that the cluster remembers, and their wording."""
 
-from typing import NamedTuple
-
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.core.model.cures import Cure
 
 

@@ -1,11 +1,11 @@
 """Reply data of the verbs `status` (`ClusterStatus`) and `why` (`WhyData`)."""
 
 from enum import StrEnum
-from typing import NamedTuple
 
 from mdcluster.control.arrays import Health, WaitInfo
 from mdcluster.control.failover import FailoverInfo
 from mdcluster.control.forecast import ForecastStatus
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.control.remembered import FailedFenceInfo
 
 

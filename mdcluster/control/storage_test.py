@@ -2,9 +2,10 @@
 
 import json
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import Final
 
 from mdcluster.control.json_records import from_json, to_json
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.errors import MdclusterError
 
 AREA_MIB: Final = 16

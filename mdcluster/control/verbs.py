@@ -11,10 +11,11 @@ or UUID. A device is given by path, by UUID, or by one of mdadm's keywords: `fai
 """
 
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import Final
 
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_records import from_json, to_json
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.control.protocol import Request
 
 MISSING = "missing"

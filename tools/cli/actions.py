@@ -3,7 +3,9 @@
 from collections.abc import Callable
 from enum import Enum
 from importlib import import_module
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from mdcluster.control.named_tuples import NamedTuple
 
 
 class CallStyle(Enum):

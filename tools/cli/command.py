@@ -3,8 +3,9 @@
 import os
 from collections.abc import Sequence
 from itertools import groupby
-from typing import Final, NamedTuple
+from typing import Final
 
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.options import CliMode, OptionKind
 from mdcluster.tools.cli.table import option_names

@@ -2,8 +2,8 @@
 validates the values."""
 
 import re
-from contextlib import suppress
 from typing import Final
+lazy from contextlib import suppress
 
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError, array_name

@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import NamedTuple
 
+from mdcluster.control.named_tuples import NamedTuple
 from mdcluster.core.model.reasons import Code, Refusal
 
 

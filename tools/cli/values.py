@@ -13,9 +13,11 @@ USAGE_EXIT: Final = 2
 
 NAME_MAX: Final = 32
 _SECTORS_PER_UNIT: Final = {"": 2, "K": 2, "M": 2 << 10, "G": 2 << 20, "T": 2 << 30, "s": 1}
-_SIZE: Final = re.compile(r"([0-9]{1,18})([KMGTs]?)")
-_UUID: Final = re.compile(r"(?:[0-9a-fA-F][:. -]?){31}[0-9a-fA-F]")
-_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]*")
+# These patterns are compiled at their first use, because most commands need none.
+_SIZE: Final = r"([0-9]{1,18})([KMGTs]?)"
+_UUID: Final = r"(?:[0-9a-fA-F][:. -]?){31}[0-9a-fA-F]"
+_UUID_DIGITS: Final = 32
+_NAME: Final = r"[A-Za-z0-9_][A-Za-z0-9_.+-]*"
 _LEVELS: Final = {"raid1": 1, "1": 1, "mirror": 1, "raid10": 10, "10": 10}
 _UNSUPPORTED_LEVELS: Final = (
     *("linear", "raid0", "0", "stripe", "raid4", "4", "raid5", "5", "raid6", "6"),
@@ -36,7 +38,7 @@ class UsageError(MdclusterError):
 def parse_size(text: str) -> int | None:
     """Convert a size such as `64K`, `2G` or `8s` to sectors. Return None if it is invalid or 0.
     A number without a suffix is in KiB, as in mdadm's parse_size (util.c)."""
-    match = _SIZE.fullmatch(text)
+    match = re.fullmatch(_SIZE, text)
     if match is None or int(match[1]) == 0:
         return None
     sectors = int(match[1]) * _SECTORS_PER_UNIT[match[2]]
@@ -134,9 +136,13 @@ def duration_s(text: str) -> int:
     return int(found[1]) * {"h": 3600, "m": 60, "s": 1}[found[2][0]]
 
 
+def _is_uuid(text: str) -> bool:
+    return len(text) >= _UUID_DIGITS and re.fullmatch(_UUID, text) is not None
+
+
 def uuid(text: str) -> str:
     """Convert any UUID form that mdadm accepts to the canonical form (8-4-4-4-12)."""
-    if _UUID.fullmatch(text) is None:
+    if not _is_uuid(text):
         raise UsageError(f"Bad uuid: {text}; expected 32 hexadecimal digits")
     digits = re.sub(r"[:. -]", "", text).lower()
     cuts = (0, 8, 12, 16, 20, 32)
@@ -144,7 +150,7 @@ def uuid(text: str) -> str:
 
 
 def is_member_id(text: str) -> bool:
-    return _UUID.fullmatch(text) is not None or re.fullmatch(r"[0-9]{1,4}", text) is not None
+    return _is_uuid(text) or re.fullmatch(r"[0-9]{1,4}", text) is not None
 
 
 def absolute_path(path: str) -> str:
@@ -242,7 +248,7 @@ def bitmap_kind(given: dict[str, str]) -> str:
 
 
 def is_short_md_name(text: str) -> bool:
-    return re.fullmatch(r"md_?[0-9]+", text) is not None
+    return text.startswith("md") and re.fullmatch(r"md_?[0-9]+", text) is not None
 
 
 def array_name(text: str) -> str:
@@ -254,13 +260,13 @@ def array_name(text: str) -> str:
     )
     if not name or "/" in name:
         raise UsageError(f"{text} does not appear to be an md device: give /dev/md/NAME", 1)
-    return uuid(name) if _UUID.fullmatch(name) else name
+    return uuid(name) if _is_uuid(name) else name
 
 
 def check_new_name(text: str) -> str:
     if len(text) > NAME_MAX:
         raise UsageError(f"name '{text}' is too long, {NAME_MAX} chars max.")
-    if _NAME.fullmatch(text) is None:
+    if re.fullmatch(_NAME, text) is None:
         raise UsageError(
             f"name '{text}' is not a valid device name: use letters, digits, '_', '.', '+' and "
             "'-', and begin with a letter, a digit or '_'"

@@ -674,6 +674,30 @@ def test_detail_imports_little(path: Path) -> None:
     assert done.stdout.startswith("/dev/md/data:\n")
 
 
+def test_detail_generates_only_the_records_that_it_uses(path: Path) -> None:
+    script = (
+        "import sys; from mdcluster.launch import mdcadm; "
+        "sys.addaudithook(lambda event, args: event == 'compile' and print(args, file=sys.stderr));"
+        "sys.exit(mdcadm())"
+    )
+    command = [sys.executable, "-c", script, f"--socket={path}", "--detail", "data"]
+    with FakeDaemon(path, canned_handler(DEFAULT_REPLIES)):
+        done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=True)
+    assert 0 < done.stderr.count("(b'lambda _cls") <= 20
+
+
+def test_the_executable_flushes_and_runs_exit_handlers_before_it_exits() -> None:
+    script = (
+        "import atexit, sys; from mdcluster.launch import mdcadm; code = mdcadm(); "
+        "atexit.register(print, 'handled', end=''); sys.exit(code)"
+    )
+    command = [sys.executable, "-c", script, "--no-such-option"]
+    done = subprocess.run(
+        command, env={}, capture_output=True, text=True, timeout=LIMIT_S, check=False
+    )
+    assert (done.returncode, done.stdout) == (2, "handled")
+
+
 def test_changes_import_little():
     modules = ("changes", "create", "grow", "manage", "array_changes", "cluster_changes")
     script = "import sys; " + "".join(f"import mdcluster.tools.commands.{m}; " for m in modules)
