@@ -4,6 +4,7 @@ import atexit
 import gc
 import os
 import sys
+
 lazy from mdcluster.tools.mdcadm import main
 
 _GC_THRESHOLD = 50_000

@@ -1,6 +1,6 @@
 """Layout of messages for people: wrapped text, and each recommended command on its own line.
 
-Modules that load `re` are imported on demand, because it slows the start of every command.
+Only a terminal needs the lazy imports.
 """
 
 import os
@@ -9,8 +9,8 @@ from typing import Final, Self, TextIO
 lazy import textwrap
 
 from mdcluster.core.model.cures import Cure
-from mdcluster.core.model.message_parts import parts_of
 from mdcluster.formatting import printable
+lazy from mdcluster.core.model.message_parts import parts_of
 
 _DEFAULT_COLUMNS: Final = 80
 _TEXT_COLUMNS_MIN: Final = 20

@@ -8,7 +8,6 @@ dataclasses, `tuple[X, ...]` and `X | None`. Fields with defaults are optional.
 __lazy_modules__ = ["inspect"]
 
 import types
-from collections.abc import Callable
 from enum import StrEnum
 from functools import cache
 from inspect import signature
@@ -20,8 +19,6 @@ STR_MAX = 8192
 ITEMS_MAX = 4096
 INT_MAX = (1 << 64) - 1
 """The largest accepted integer. Sector numbers need all 64 unsigned bits."""
-
-_field_types: Callable[[type], dict[str, Any]] = cache(get_type_hints)
 
 _TYPE_NAMES = {bool: "true or false", int: "an integer", float: "a number", str: "a string"}
 
@@ -61,6 +58,12 @@ def from_json[T](cls: type[T], raw: object, where: str, *, strict: bool = True) 
         elif name not in optional:
             raise ProtocolError(f"{where}: field {name!r} is missing")
     return cls(**values)
+
+
+@cache
+def _field_types(cls: type) -> dict[str, Any]:
+    """The records of `named_tuples.py` have their types at hand, which saves resolving them."""
+    return getattr(cls, "_field_types", None) or get_type_hints(cls)
 
 
 def _dataclass_defaults(cls: type) -> set[str]:

@@ -1,7 +1,7 @@
-"""`typing.NamedTuple`, but a class gets its methods only when its first instance is made.
+"""`typing.NamedTuple`, but a class is generated only when it is first used.
 
 `mdcadm` starts anew for each command. It declares about 80 records and uses a few of them.
-Generating the methods of all of them would be a third of a short command's work.
+Generating all of them would be a third of a short command's work.
 """
 
 from collections import namedtuple
@@ -9,40 +9,44 @@ from typing import TYPE_CHECKING, Any
 
 __all__ = ["NamedTuple"]
 
-
-def _declare(name: str, namespace: dict[str, Any]) -> type:
-    """Return a class that knows its fields and defaults, and that completes itself when used."""
-
-    def new(cls: Any, /, *args: Any, **kwargs: Any) -> Any:
-        _complete(record, namespace)
-        return record.__new__(cls, *args, **kwargs)
-
-    def make(cls: Any, values: Any) -> Any:
-        _complete(record, namespace)
-        return cls._make(values)
-
-    stubs = {"__slots__": (), "__new__": new, "_make": classmethod(make)}
-    record: Any = type(name, (tuple,), namespace | stubs)
-    record._fields = fields = tuple(record.__annotations__)
-    record._field_defaults = defaults = {x: namespace[x] for x in fields if x in namespace}
-    if tuple(defaults) != fields[len(fields) - len(defaults) :]:
-        raise TypeError(f"{name}: a field without a default follows one with a default")
-    return record  # type: ignore[no-any-return]
+_FIRST_USES = ("_fields", "_field_defaults", "_field_types", "_make", "__new__")
+"""The generated attributes that can be reached without an instance."""
 
 
-def _complete(record: Any, namespace: dict[str, Any]) -> None:
-    """Give the class all that the standard library generates, except for its own definitions."""
-    defaults = record._field_defaults.values()
-    generated = vars(namedtuple(record.__name__, record._fields, defaults=defaults))
-    # `__new__` comes last, so that no other thread gets an instance of an incomplete class.
-    for key in sorted(generated, key=lambda key: key == "__new__"):
-        if key in record._fields or key not in namespace:
-            setattr(record, key, generated[key])
+class _Pending:
+    """Stands in for a generated attribute, and completes the class when it is read."""
+
+    def __init__(self, declared: dict[str, Any]) -> None:
+        self._declared = declared
+
+    def __set_name__(self, record: type, name: str) -> None:
+        self._record, self._name = record, name
+
+    def __get__(self, _instance: object, owner: type) -> Any:
+        _complete(self._record, self._declared)
+        return getattr(owner, self._name)
+
+
+def _complete(record: type, declared: dict[str, Any]) -> None:
+    """Give the class all that the standard library generates, except what it declares itself."""
+    types = record.__annotations__
+    defaults = {name: declared[name] for name in types if name in declared}
+    standard: Any = namedtuple(record.__name__, types, defaults=defaults.values())
+    if standard._field_defaults.keys() != defaults.keys():
+        raise TypeError(f"{record.__name__}: a field without a default follows one with a default")
+    generated = vars(standard) | {"_field_types": types}
+    # The first uses come last, so that no other thread gets an instance of an incomplete class.
+    for name in (*generated.keys() - _FIRST_USES, *_FIRST_USES):
+        if name in types or name not in declared:
+            setattr(record, name, generated[name])
 
 
 class _Declaring(type):
-    def __new__(cls, name: str, bases: tuple[type, ...], namespace: dict[str, Any]) -> Any:
-        return _declare(name, namespace) if bases else super().__new__(cls, name, (), namespace)
+    def __new__(cls, name: str, bases: tuple[type, ...], declared: dict[str, Any]) -> Any:
+        if not bases:
+            return super().__new__(cls, name, bases, declared)
+        pending = {attribute: _Pending(declared) for attribute in _FIRST_USES}
+        return type(name, (tuple,), declared | pending | {"__slots__": ()})
 
 
 if TYPE_CHECKING:

@@ -7,6 +7,9 @@ it also sends event lines. `docs/reference/CONTROL.md` specifies the protocol.
 This module does no I/O and imports no third-party library, so that the client starts fast.
 """
 
+# Only a refusal needs it. `make fuzz` lacks `lazy import`.
+__lazy_modules__ = ["mdcluster.core.model"]
+
 import json
 from typing import Any
 

@@ -8,7 +8,7 @@ it. Unknown, ambiguous, misplaced or contradictory options are refused, with sug
 from collections.abc import Sequence
 from typing import Final
 
-from mdcluster.tools.cli import failover, suggestions
+from mdcluster.tools.cli import failover
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import (
     DEVICELESS_ACTIONS,
@@ -21,6 +21,7 @@ from mdcluster.tools.cli.command import (
 from mdcluster.tools.cli.options import CliMode, Option, OptionKind, OptionSupport
 from mdcluster.tools.cli.table import OPTIONS, OPTIONS_BY_RELEASE, SYNONYMS, option_by_letter
 from mdcluster.tools.cli.values import UsageError
+lazy from mdcluster.tools.cli import suggestions
 
 WORDS_MAX: Final = 4096
 

@@ -12,7 +12,6 @@ from mdcluster.control.json_records import from_json
 from mdcluster.control.protocol import Reply
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
 from mdcluster.core.model.reasons import Code, Refusal
-from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.layout import terminal_width, wrap
 from mdcluster.tools.output import Output, array_path
@@ -25,6 +24,7 @@ lazy from mdcluster.fence.checks import metadata_of
 lazy from mdcluster.fence.hazards import host_hazards
 lazy from mdcluster.fence.stall import describe_stall, longest_stall_ms
 lazy from mdcluster.fence.watchdog.spared_wait import configured_spared_ms
+lazy from mdcluster.tools import queries
 lazy from mdcluster.tools.render import detail as detail_printer
 lazy from mdcluster.tools.render import history as history_printer
 lazy from mdcluster.tools.render.cluster import cluster_text, why_text

@@ -24,8 +24,8 @@ from mdcluster.control.remembered import start_text
 from mdcluster.formatting import format_local, human_size, plural, printable, shell_value
 from mdcluster.tools.layout import message_lines, wrap
 from mdcluster.tools.output import array_link, array_path, duration
-from mdcluster.tools.render.health import EXIT_CODES, describe_wait
 lazy from mdcluster.tools.render.advice import in_order_of_action
+lazy from mdcluster.tools.render.health import EXIT_CODES, describe_wait
 
 _SYNC_LABELS: Final = {
     SyncKindName.RESYNC: ("resyncing", "Resync"),

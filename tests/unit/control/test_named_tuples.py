@@ -1,6 +1,7 @@
 """A record must behave as one of `typing.NamedTuple` does, however it is first used."""
 
 import copy
+import inspect
 import typing
 
 import pytest
@@ -39,6 +40,7 @@ def matched(disk):
         lambda cls: repr(cls._make(["a", 1, ()])._replace(index=2)),
         lambda cls: repr(copy.deepcopy(copy.replace(cls("a"), name="b"))),
         lambda cls: repr(type("Spare", (cls,), {})("a")),
+        lambda cls: list(inspect.signature(cls).parameters),
         lambda cls: matched(cls("a")),
     ],
 )
@@ -53,8 +55,9 @@ def test_missing_fields_are_refused(use):
 
 
 def test_a_required_field_cannot_follow_a_default():
-    with pytest.raises(TypeError, match="follows one with a default"):
+    class Disk(named_tuples.NamedTuple):
+        index: int = 3
+        name: str
 
-        class Disk(named_tuples.NamedTuple):
-            index: int = 3
-            name: str
+    with pytest.raises(TypeError, match="follows one with a default"):
+        Disk(1, "a")
