@@ -497,8 +497,9 @@ class ErrorGate:
                 return
             if not self._has_fresh_probe(chain(*mirrors)):
                 return
-            answers = (now_ms := monotonic_ms()) - own.last_probe_ms < SLOW_PROBE_MS
-            if answers and self._read_passes.may_help(now_ms) and self.device.holds_reads:
+            # No probe runs during a pass, so the age of the last one says nothing about the disk.
+            answers = not self._probe.hangs_for(SLOW_PROBE_MS)
+            if answers and self._read_passes.may_help(monotonic_ms()) and self.device.holds_reads:
                 return
             self.failure_report_count += 1
             self.state.failure_reported = True

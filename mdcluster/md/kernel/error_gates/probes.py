@@ -65,9 +65,11 @@ class ReadProbe:
 
     def has_looked_since(self, since_ms: int) -> bool:
         """Return whether a read has ended since then, or hangs. A queued read shows nothing."""
+        return self.hangs_for(INTERVAL_MS // 2) or self.reachability.last_probe_ms >= since_ms
+
+    def hangs_for(self, span_ms: int) -> bool:
         began_ms = self._began_ms
-        hangs = began_ms is not None and monotonic_ms() - began_ms >= INTERVAL_MS // 2
-        return hangs or self.reachability.last_probe_ms >= since_ms
+        return began_ms is not None and monotonic_ms() - began_ms >= span_ms
 
     def _read(self) -> None:
         was_lost = self.reachability.last_probe_ms and not self.reachability.has_answered_for(0)

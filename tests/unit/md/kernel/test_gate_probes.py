@@ -96,6 +96,28 @@ def test_an_old_probe_does_not_fail_the_io_of_a_last_copy(monkeypatch, has_retur
     assert gate.phase is phase
 
 
+@pytest.mark.parametrize(("probe_age_ms", "is_failed"), [(200, False), (2000, True)])
+def test_a_slow_pass_of_read_errors_fails_a_member_only_if_its_probe_hangs(
+    monkeypatch, probe_age_ms, is_failed
+):
+    clock_ms = Mock(return_value=1)
+    for module in (probes, gates_module):
+        monkeypatch.setattr(module, "Routine", Mock())
+        monkeypatch.setattr(module, "monotonic_ms", clock_ms)
+    monkeypatch.setattr(gates_module, "is_reachable", lambda _: True)
+    policy = GatePolicy(RETRY_MS, queue_if_no_path=False)
+    gate = ErrorGate(Disk("/dev/x", (7, 1)), Mock(), policy, GatePosition.OPEN)
+    gate.list_mirrors = lambda: [[Disk("/dev/y", (7, 2))]]
+    gate.begin_outage()
+    gate._probe._read()
+    gate.handle(GateEvent.PROBE_ANSWERED)
+    gate.begin_outage()
+    gate._probe._began_ms = 2 * RETRY_MS
+    clock_ms.return_value = 2 * RETRY_MS + probe_age_ms
+    gate._report_failure_if_due(gate._probe.reachability)
+    assert gate.state.failure_reported is is_failed
+
+
 def test_a_disk_that_answers_again_is_prepared_before_its_gate_reopens(monkeypatch):
     clock_ms, answers, phases = Mock(return_value=1), Mock(), []
     for module in (probes, gates_module):
