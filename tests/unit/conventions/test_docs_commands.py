@@ -44,7 +44,7 @@ RUN_BY = {
             "Set the order of the starts",
             "Drain a host",
         ],
-        "vm/cluster/backups.py": ["Back up a guest"],
+        "vm/cluster/backups.py": ["Back up a guest", "Restore a backup"],
     },
     # The third command is also the README's, which vm/test_setup.py runs.
     "INSTALL.md": {"vm/test_boot.py": ["4. Create and mount an array"]},
