@@ -15,6 +15,7 @@ from tests.bench import (
     data,
     embedded,
     forecast,
+    growth,
     many_arrays,
     scale,
     split,
@@ -22,6 +23,7 @@ from tests.bench import (
     writer,
 )
 from tests.bench.figures import Figure, progress, show
+from tests.bench.growth_lab import Sizes
 
 KILLS = 50
 Part = Callable[[Path, argparse.Namespace], list[Figure]]
@@ -40,6 +42,7 @@ PARTS: dict[str, Part] = {
     "forecast": lambda base, options: forecast.costs(base, options.arrays),
     "scale": lambda base, _: scale.by_arrays(base),
     "nodes": lambda base, _: scale.by_nodes(base),
+    "growth": lambda base, options: growth.table(base, options.dimension or Sizes._fields),
     "client": lambda base, _: daemons.client(base),
     "split": lambda base, _: split.pause(base),
     "resync": lambda base, _: data.resync(base),
@@ -83,6 +86,9 @@ def _parse() -> argparse.Namespace:
     )
     parser.add_argument(
         "--arrays", type=int, default=512, help="in arrays* and forecast (default: 512)"
+    )
+    parser.add_argument(
+        "--dimension", action="append", choices=Sizes._fields, help="of growth; may repeat"
     )
     parser.add_argument("--dir", default=tempfile.gettempdir(), help="where the files are made")
     parser.add_argument("--json", action="store_true", help="one JSON document")

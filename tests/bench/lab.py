@@ -25,7 +25,7 @@ class BenchLab(Cluster):
     def create_array(self, name: str, images: list[Path], *, clean: bool) -> ArrayDetail:
         """Create a RAID1 and wait until all live nodes run it."""
         paths = tuple(str(image) for image in images)
-        args = CreateArgs(_proposal(), name, 1, len(paths), paths, assume_clean=clean)
+        args = CreateArgs(new_proposal(), name, 1, len(paths), paths, assume_clean=clean)
         self.writer().request(Verb.CREATE, args)
         self.until(
             lambda: len(self.detail(name).running) == len(self.live_daemons),
@@ -34,11 +34,11 @@ class BenchLab(Cluster):
         return self.detail(name)
 
     def stop_array(self, name: str) -> None:
-        self.writer().request(Verb.STOP, StopArgs(_proposal(), name))
+        self.writer().request(Verb.STOP, StopArgs(new_proposal(), name))
 
     def re_add(self, name: str, device: str) -> None:
         """Re-add a failed member and wait until it is in sync."""
-        self.writer().request(Verb.READD, MemberArgs(_proposal(), name, device))
+        self.writer().request(Verb.READD, MemberArgs(new_proposal(), name, device))
         self.until(
             lambda: not self.detail(name).sync and self._all_in_sync(name), f"{name} is whole"
         )
@@ -100,5 +100,5 @@ def run(*words: str) -> None:
     )
 
 
-def _proposal() -> str:
+def new_proposal() -> str:
     return str(uuid.uuid4())
