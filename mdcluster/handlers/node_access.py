@@ -1,6 +1,7 @@
 """The control handlers' access to this node's core, md driver and member disks."""
 
 import asyncio
+import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
@@ -50,11 +51,11 @@ class NodeAccess:
         if kind not in ("health_changed", "sync_moved"):
             self._state_changed.set()
 
-    async def next_event(self) -> None:
-        """Wait for the next event on this node, or at most `PROGRESS_INTERVAL_S`."""
+    async def next_event(self, limit_s: float = math.inf) -> None:
+        """Wait for the next event on this node, or at most `limit_s` and `PROGRESS_INTERVAL_S`."""
         self._state_changed.clear()
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._state_changed.wait(), PROGRESS_INTERVAL_S)
+            await asyncio.wait_for(self._state_changed.wait(), min(limit_s, PROGRESS_INTERVAL_S))
 
     def states(self) -> tuple[ArrayState, ...]:
         return views.array_states(self.view_without_waits())

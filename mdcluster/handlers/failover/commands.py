@@ -40,6 +40,7 @@ other candidates are tried, and a failed stop is repeated."""
 _NO_CANDIDATE_TIMEOUT_S: Final = 2.0
 """How long a command waits for a failover that runs well but cannot move. A new writer knows of no
 ready candidate until the first reports arrive."""
+_APPLY_POLL_MIN_S: Final = 0.005
 
 
 class FailoverCommands:
@@ -239,8 +240,8 @@ class FailoverCommands:
         """Return this node's view once there is a writer, and this node has applied its latest
         stored version of the cluster's state. That version must include the proposal with the ID
         `proposal`, if one is given. Raise `RequestError` if that takes too long."""
-        deadline_s = time.monotonic() + TAKE_EFFECT_TIMEOUT_S
-        while time.monotonic() < deadline_s:
+        began_s = time.monotonic()
+        while (waited_s := time.monotonic() - began_s) < TAKE_EFFECT_TIMEOUT_S:
             view = self._view()
             entry = next((one for one in view.entries if one.key == CLUSTER_KEY), None)
             if (
@@ -250,7 +251,8 @@ class FailoverCommands:
                 and proposal in ("", *entry.recent_proposals)
             ):
                 return view
-            await self._node.next_event()
+            # A version is applied moments after the event of its commit, and without an event.
+            await self._node.next_event(max(waited_s, _APPLY_POLL_MIN_S))
         cause = "the change is stored, but no writer has told this node its result"
         raise RequestError(Refusal(Code.OUTCOME_UNKNOWN, cause, "see mdcadm --why"))
 

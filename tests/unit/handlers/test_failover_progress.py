@@ -2,11 +2,13 @@
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
 from mdcluster.control.failover import FailoverInfo
 from mdcluster.control.server import ReplySink
+from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.handlers.failover import commands, configuring
 from tests.unit.requests import kit
 
@@ -42,3 +44,17 @@ async def test_only_a_slow_check_is_mentioned(monkeypatch):
         pass
     with configuring._told_if_slow(sink, "slow"):
         assert (await replies.get()).text == "slow"
+
+
+async def test_a_stored_version_is_checked_again_at_once_since_its_apply_has_no_event():
+    entry = SimpleNamespace(key=CLUSTER_KEY, version=2, recent_proposals=())
+    view, limits_s = SimpleNamespace(entries=[entry], writer="n0", applied=[]), []
+
+    async def next_event(limit_s):
+        limits_s.append(limit_s)
+        view.applied.append((CLUSTER_KEY, 2))
+
+    node = SimpleNamespace(view_without_waits=lambda: view, next_event=next_event)
+    with patch.object(commands, "time", SimpleNamespace(monotonic=lambda: 0.0)):
+        assert await commands.FailoverCommands(node, None)._committed_view() is view
+    assert limits_s == [commands._APPLY_POLL_MIN_S]
