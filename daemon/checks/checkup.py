@@ -87,14 +87,29 @@ class NodeChecker:
             )
             for advise in self._more_advice:
                 advice += await advise()
-        of_agent = (f"the fence agent fails for {x.node}: {x.problem}" for x in power if x.problem)
         found = [*of_host, *of_witness, *of_members, *self._live_findings()]
         found += (finding for findings in more for finding in findings)
         found += _unlisted_voters(self._view(), config.cluster_file)
         for state in array_states(self._view()):
             found += _array_findings(state)
             advice += _unfinished_check_advice(state)
-        found += errors(Topic.FENCING, *of_agent)
+        return self._result(config, found, power)._replace(members=members, advice=tuple(advice))
+
+    async def check_fencing(self) -> checkup.Checkup:
+        """Make only the checks that can have findings about fencing. Unlike the others, they read
+        no member and ask nothing about each failover."""
+        async with self._lock:
+            config = self._configuration()
+            of_host, power = await asyncio.gather(
+                self._check_in_thread(Topic.HOST, partial(_host_findings, config)),
+                self._check_power(config.running),
+            )
+        return self._result(config, [*of_host, *self._live_findings()], power)
+
+    def _result(
+        self, config: Configuration, found: list[Finding], power: tuple[PowerStatus, ...]
+    ) -> checkup.Checkup:
+        of_agent = (f"the fence agent fails for {x.node}: {x.problem}" for x in power if x.problem)
         settings = cluster_wide_settings(config.running) | {
             "clusterips": _checksum(config.cluster_file)
         }
@@ -103,10 +118,9 @@ class NodeChecker:
             time.time_ns() // 1_000_000,
             VERSION,
             tuple(checkup.Setting(*one) for one in settings.items()),
-            tuple(dict.fromkeys(found)),
-            members,
+            tuple(dict.fromkeys((*found, *errors(Topic.FENCING, *of_agent)))),
+            (),
             power,
-            tuple(advice),
         )
 
     async def _check_in_thread(

@@ -115,6 +115,7 @@ class CheckupArgs(NamedTuple):
     """Asks the daemon on `node` to check its configuration, its members and its fence agent."""
 
     node: str
+    fencing_only: bool = False  # True lets it skip the checks that do not concern fencing.
 
 
 class DiagnosticsArgs(NamedTuple):

@@ -180,7 +180,7 @@ def _is_new(runner: ChangeRunner, array: str) -> bool:
 
 
 def _warn_about_fencing(runner: ChangeRunner) -> None:
-    args = CheckupArgs(queries.status(runner.client).node)
+    args = CheckupArgs(queries.status(runner.client).node, fencing_only=True)
     try:
         findings = runner.client.query(Verb.CHECKUP, args, Checkup).findings
     except RefusedError as error:
