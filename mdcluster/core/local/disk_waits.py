@@ -9,11 +9,16 @@ them. While a commit is unapplied, it probes the members instead, and for those 
   That commit supersedes the stuck one. Otherwise the node waits for the last copy, like any I/O.
 * It proposes to fail a member that the commit adds even then, since that one has no data yet.
 * It leaves an array that it cannot start while other nodes' writes wait for it, and joins later.
+
+Applies are also slow when dozens of arrays start at once, and probing them all would starve them.
+So an apply that shows no trouble is probed the more rarely the more of them there are. The oldest
+ones are always probed, and a member that begins to fail there has all others probed.
 """
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 
 from mdcluster.core.effects import ProbeMember
 from mdcluster.core.env import Env
@@ -31,6 +36,7 @@ from mdcluster.core.rules.geometry import survives_without
 
 TIMER = "disk wait"
 PROBES_PER_DEADLINE = 10
+ALWAYS_PROBED = 2
 
 
 @dataclass(slots=True)
@@ -45,6 +51,7 @@ class _Probes:
 
 @dataclass(slots=True)
 class _StuckApply:
+    probed_ms: int
     members: dict[DeviceId, _Probes] = field(default_factory=dict)
     are_others_done: bool = False
     last_cause: str | None = None
@@ -69,13 +76,14 @@ class DiskWaits:
         self._term = term
         self._applies: dict[ArrayId, _StuckApply] = {}
         self._probes: dict[int, tuple[_Probes, int]] = {}  # each probe's series and start
+        self._new_error_ms = 0
 
     def on_apply(self, msg: ApplyEntry) -> None:
         array = ArrayId(msg.entry.key)
         if self._awaited_state(array) is None:
             return
         if array not in self._applies:
-            self._applies[array] = _StuckApply()
+            self._applies[array] = _StuckApply(self._env.now_ms)
             self._set_timer(array)
         self._applies[array].are_others_done = msg.peer_progress is PeerProgress.DONE
 
@@ -89,6 +97,8 @@ class DiskWaits:
         series, began_ms = self._probes.pop(ev.op)
         if series.has_result and bool(ev.problem) != (series.error is not None):
             series.since_ms = began_ms if ev.problem else self._env.now_ms
+        if ev.problem and series.error is None:
+            self._new_error_ms = self._env.now_ms
         series.error, series.has_result, series.is_pending = ev.problem or None, True, False
 
     def on_timer(self, array: ArrayId) -> None:
@@ -108,11 +118,22 @@ class DiskWaits:
         self._report(array, stuck, sick)
         if sick and self._env.me in state.running:
             self._get_past(state, stuck, sick)
+        if not (sick or self._is_probe_due(array, stuck)):
+            stuck.members = {}  # A series with a gap would prove nothing.
+            return
+        stuck.probed_ms = self._env.now_ms
         for device, series in stuck.members.items():
             if not series.is_pending:
                 series.is_pending, op = True, self._env.new_local_op()
                 self._probes[op] = series, self._env.now_ms
                 self._env.emit(ProbeMember(op, array, device))
+
+    def _is_probe_due(self, array: ArrayId, stuck: _StuckApply) -> bool:
+        is_oldest = array in islice(self._applies, ALWAYS_PROBED)
+        # An apply that has failed no longer extends this node's deadline.
+        has_trouble = stuck.last_cause is not None or array in self._replica.apply_errors
+        has_waited = self._env.now_ms - stuck.probed_ms >= self._period_ms * len(self._applies)
+        return is_oldest or has_trouble or has_waited or stuck.probed_ms <= self._new_error_ms
 
     def waiting(self) -> Iterator[Wait]:
         for array, stuck in self._applies.items():
@@ -126,9 +147,12 @@ class DiskWaits:
                     text = f"{self._env.name} waits for a disk to apply a change: {series.error}"
                     yield Wait(array, cause, text, (member.device,), DISK_WAIT_END)
 
+    @property
+    def _period_ms(self) -> int:
+        return self._env.timing.apply_deadline_ms // PROBES_PER_DEADLINE
+
     def _set_timer(self, array: ArrayId) -> None:
-        period_ms = self._env.timing.apply_deadline_ms // PROBES_PER_DEADLINE
-        self._env.set_timer_in((TIMER, array), period_ms)
+        self._env.set_timer_in((TIMER, array), self._period_ms)
 
     def _awaited_state(self, array: ArrayId) -> ArrayState | None:
         """Return the state being applied, if the writer waits for this node to apply it."""
