@@ -6,6 +6,7 @@ freshest, and a member that is one event behind counts as current.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final
@@ -289,6 +290,10 @@ def _read_checked_header(
 
 def read_header_copies(device: DeviceReader, problems: list[errors.MetadataError]) -> list[bytes]:
     """Read both headers of the cluster area. A failed read gives b"" and adds to `problems`."""
+    size = layout.HEADER_BYTES
+    with suppress(errors.DeviceError):  # After an error, each copy is read alone.
+        both = device.read(layout.AREA_OFFSET_BYTES, layout.HEADER_COPIES * size)
+        return [both[at : at + size] for at in range(0, len(both), size)]
     return [_read_header_copy(device, number, problems) for number in range(layout.HEADER_COPIES)]
 
 
