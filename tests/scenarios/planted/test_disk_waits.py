@@ -18,7 +18,24 @@ def _ignores_older_nodes(self, pipeline, node, harmless, real=ApplyProgress.prog
     return real(self, replace(pipeline, applied_by=applied_by), node, harmless)
 
 
+def _forgets_the_error(self, ev, real=DiskWaits.on_probed):
+    real(self, ev)
+    self._new_error_ms = 0
+
+
 BUGS = {
+    "every slow apply is probed": (
+        DiskWaits,
+        "_is_probe_due",
+        lambda *_: True,
+        "many-arrays-slow-applies",
+    ),
+    "an error has no other array probed": (
+        DiskWaits,
+        "on_probed",
+        _forgets_the_error,
+        "many-arrays-slow-applies",
+    ),
     "a node that has applied less counts as applying": (
         ApplyProgress,
         "progress_of_others",
