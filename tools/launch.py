@@ -15,7 +15,7 @@ def mdcadm() -> int:
     gc.set_threshold(_GC_THRESHOLD)
     code: int | None = None
     # The first exit handler runs last, after all other handlers and the threads have ended.
-    atexit.register(lambda: code is None or _exit_at_once(code))
+    atexit.register(lambda: None if code is None else _exit_at_once(code))
     code = main()
     return code
 

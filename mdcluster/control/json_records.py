@@ -8,6 +8,7 @@ dataclasses, `tuple[X, ...]` and `X | None`. Fields with defaults are optional.
 __lazy_modules__ = ["inspect"]
 
 import types
+from collections.abc import Callable
 from enum import StrEnum
 from functools import cache
 from inspect import signature
@@ -19,6 +20,8 @@ STR_MAX = 8192
 ITEMS_MAX = 4096
 INT_MAX = (1 << 64) - 1
 """The largest accepted integer. Sector numbers need all 64 unsigned bits."""
+
+_type_hints: Callable[[type], dict[str, Any]] = cache(get_type_hints)
 
 _TYPE_NAMES = {bool: "true or false", int: "an integer", float: "a number", str: "a string"}
 
@@ -45,7 +48,8 @@ def from_json[T](cls: type[T], raw: object, where: str, *, strict: bool = True) 
     """
     if not isinstance(raw, dict):
         raise ProtocolError(f"{where}: expected an object, got {_describe_value(raw)}")
-    kinds = _field_types(cls)
+    # The records of `named_tuples.py` have their types at hand, which saves resolving them.
+    kinds = getattr(cls, "_field_types", None) or _type_hints(cls)
     optional = getattr(cls, "_field_defaults", None) or _dataclass_defaults(cls)
     unknown = sorted(key for key in raw if key not in kinds)
     if strict and unknown:
@@ -58,12 +62,6 @@ def from_json[T](cls: type[T], raw: object, where: str, *, strict: bool = True) 
         elif name not in optional:
             raise ProtocolError(f"{where}: field {name!r} is missing")
     return cls(**values)
-
-
-@cache
-def _field_types(cls: type) -> dict[str, Any]:
-    """The records of `named_tuples.py` have their types at hand, which saves resolving them."""
-    return getattr(cls, "_field_types", None) or get_type_hints(cls)
 
 
 def _dataclass_defaults(cls: type) -> set[str]:

@@ -31,7 +31,8 @@ def _complete(record: type, declared: dict[str, Any]) -> None:
     """Give the class all that the standard library generates, except what it declares itself."""
     types = record.__annotations__
     defaults = {name: declared[name] for name in types if name in declared}
-    standard: Any = namedtuple(record.__name__, types, defaults=defaults.values())
+    generate: Any = namedtuple  # mypy accepts only literal arguments for it.
+    standard = generate(record.__name__, types, defaults=defaults.values())
     if standard._field_defaults.keys() != defaults.keys():
         raise TypeError(f"{record.__name__}: a field without a default follows one with a default")
     generated = vars(standard) | {"_field_types": types}
