@@ -74,10 +74,12 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "daemon/checks/checkup:NodeChecker._check_in_thread": Harmless("Only the check has hung."),
     "daemon/checks/checkup:NodeChecker._check_members": Relayed(
         "It collects the members' findings, and notes a host that only votes.", count=3),
-    "daemon/checks/checkup:NodeChecker.check": (
-        Relayed("It collects the findings of the host and the witness.", count=2),
-        Harmless("A failing agent confirms no fence, so the takeover waits."),
-    ),
+    "daemon/checks/checkup:NodeChecker._result": Harmless(
+        "A failing agent confirms no fence, so the takeover waits."),
+    "daemon/checks/checkup:NodeChecker.check": Relayed(
+        "It collects the findings of the host and the witness.", count=2),
+    "daemon/checks/checkup:NodeChecker.check_fencing": Relayed(
+        "It collects the findings of the host."),
     "daemon/checks/checkup:_array_findings": (
         Fault("Copies that differ in written data mean that the storage has damaged one."),
         Harmless("A faulty spare leaves the array complete."),
