@@ -14,7 +14,7 @@ from mdcluster.metadata import cluster_area, layout
 from mdcluster.metadata.cluster_area import AreaHeader
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DeviceError, MetadataError, NewerFormatError
-from mdcluster.metadata.scan import read_header_copies, read_member
+from mdcluster.metadata.scan import read_header_copies, read_member, read_open_member
 from mdcluster.metadata.superblock import MAGIC, SUPER_OFFSET_BYTES, Superblock
 
 
@@ -38,8 +38,8 @@ def verify_member(path: str, array: UUID, device: UUID) -> VerifiedMember:
     only if the superblock is torn. If other data has replaced the superblock, the disk has been
     reused and the header is a leftover.
     """
-    superblock = read_member(path, with_rings=False).superblock
     with DeviceReader(path) as reader:
+        superblock = read_open_member(reader, with_rings=False).superblock
         nonce = read_nonce(reader, superblock)
         if nonce is not None and not _same_ids(nonce.array, nonce.device, array, device):
             nonce = None

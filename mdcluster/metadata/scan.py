@@ -167,11 +167,19 @@ def read_member(path: str, with_rings: bool = True) -> ScannedDevice:
     """
     try:
         with DeviceReader(path) as device:
-            scanned_device, unstable = device.try_read_stable(
-                lambda: _read_metadata(device, with_rings)
-            )
+            return read_open_member(device, with_rings=with_rings)
     except errors.MetadataError as exc:
         return ScannedDevice(path, problems=(exc,))
+
+
+def read_open_member(device: DeviceReader, *, with_rings: bool) -> ScannedDevice:
+    """Like `read_member`, for a caller that reads more of the device."""
+    try:
+        scanned_device, unstable = device.try_read_stable(
+            lambda: _read_metadata(device, with_rings)
+        )
+    except errors.MetadataError as exc:
+        return ScannedDevice(device.path, problems=(exc,))
     if unstable is None:
         return scanned_device
     return replace(scanned_device, problems=(*scanned_device.problems, unstable))

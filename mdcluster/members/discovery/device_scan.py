@@ -37,7 +37,7 @@ from mdcluster.members.verification import is_delayed_release
 from mdcluster.metadata import errors
 from mdcluster.metadata.cluster_area import AreaHeader, may_belong_to_member
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.scan import MAX_DEVICES, read_header_copies, read_member
+from mdcluster.metadata.scan import MAX_DEVICES, read_header_copies, read_open_member
 from mdcluster.metadata.superblock import Superblock
 
 _GLOB_CHARACTERS = re.compile(r"[*?\[]")
@@ -183,13 +183,13 @@ def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
     """Scan a device, reporting errors in `problem`. `probe` adds a slow search for file systems."""
     try:
         identity = identity_of(path)
-        scanned_device = read_member(path, with_rings=False)
-        md_problem = (
-            ""
-            if scanned_device.superblock is not None
-            else _md_problem(scanned_device.problems) or ""
-        )
         with DeviceReader(path) as device:
+            scanned_device = read_open_member(device, with_rings=False)
+            md_problem = (
+                ""
+                if scanned_device.superblock is not None
+                else _md_problem(scanned_device.problems) or ""
+            )
             nonce = read_nonce(device, scanned_device.superblock)
             used_since = changed_since_nonce(device, nonce)
             may_be_foreign = probe and not md_problem and scanned_device.superblock is None

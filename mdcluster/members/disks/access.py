@@ -33,11 +33,16 @@ from mdcluster.members import area, errors
 from mdcluster.members.discovery.device_scan import DeviceScan
 from mdcluster.members.discovery.disks import stable_name
 from mdcluster.members.discovery.registry import DeviceRegistry
-from mdcluster.members.foreign_writes import ExpectedMetadata, judge_metadata
+from mdcluster.members.foreign_writes import (
+    ExpectedMetadata,
+    judge_metadata,
+    read_superblock_and_headers,
+)
 from mdcluster.members.forks import ForkDetector
 from mdcluster.members.ownership import OwnerCheck, other_cluster
 from mdcluster.members.records import read_last_commit
 from mdcluster.members.superblocks import require_uuid
+from mdcluster.metadata.errors import MetadataError
 from mdcluster.scheduling.workers import IoTimeoutError, Workers
 from mdcluster.write_gate import WriteGate
 
@@ -191,8 +196,11 @@ class DiskAccess:
         self, path: str, expected: ExpectedMetadata, write: Callable[[], T]
     ) -> T:
         """Call `write` unless the member was adopted or overwritten. Writing would hide that."""
-        self.ownership.check(path)
-        if isinstance(found := judge_metadata(path, expected), ForeignWrite):
+        metadata = None
+        with suppress(MetadataError):  # Each check then tries for itself.
+            metadata = read_superblock_and_headers(path)
+        self.ownership.check(path, copies=metadata[1] if metadata else None)
+        if isinstance(found := judge_metadata(path, expected, metadata), ForeignWrite):
             raise errors.OverwrittenError(found.text)
         return write()
 
