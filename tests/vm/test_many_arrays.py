@@ -88,6 +88,11 @@ def costs_of(arrays, kernel):
         with cluster.counting(costs, "takeover", "node2"):
             cluster.take_over()
         cluster.until_healthy()
+        # Each boot begins a new log, so the totals are those of the cold start.
+        costs["cold start"] = Counter(seconds=cluster.cold_start())
+        for name in cluster.daemons:
+            costs["cold start"] += cluster.totals(name)
+        cluster.until_healthy()
         assert not cluster.differing_arrays()
     return costs
 
@@ -103,7 +108,7 @@ def test_eight_times_the_arrays_cost_at_most_ten_times_as_much(kernel):
         periodic = many["idle"][kind] / many["idle"]["seconds"] * many[event]["seconds"]
         return GROWTH_MAX * max(few[event][kind], SMALL_COUNT) + periodic
 
-    checked = [*product(("dead box", "restart", "takeover"), KINDS)]
+    checked = [*product(("dead box", "restart", "takeover", "cold start"), KINDS)]
     checked += [("return", "commits"), ("return", "scans")]
     assert not [(event, kind) for event, kind in checked if many[event][kind] > limit(event, kind)]
 

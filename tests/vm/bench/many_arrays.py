@@ -23,6 +23,7 @@ ROWS = {
     "leases": ("the box dies and returns: I/O leases lost", ""),
     "fences": ("requests to fence a running host", ""),
     "takeover": ("a host loses power: until all arrays run, and no write waits", "s"),
+    "cold": ("all hosts start: until all arrays run, and no write waits", "s"),
     "create": ("creating the arrays", "s"),
 }
 NEVER = {"elections": 0, "leases": 0, "fences": 0}
@@ -70,6 +71,8 @@ def _events(cluster: ManyArrays, count: int) -> dict[str, float]:
     found["fences"] = sum(one.action != "status" for one in cluster.lab.fence.requests)
     settle()
     found["takeover"] = cluster.take_over()
+    cluster.until_healthy()
+    found["cold"] = cluster.cold_start()
     cluster.until_healthy()
     assert not cluster.differing_arrays()
     return found

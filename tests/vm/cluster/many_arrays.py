@@ -17,6 +17,7 @@ from mdcluster.control.arrays import ArrayList, Health, MdstatData
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.protocol import SOCKET_PATH
 from mdcluster.control.verbs import ActivateArgs, CreateArgs, NoArgs, NodeArgs, SyncBudgetArgs, Verb
+from mdcluster.core.model.reasons import Code
 from mdcluster.witness.initialize import initialize
 from tests.cluster.support.images import superblock
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
@@ -82,13 +83,16 @@ class ManyArrays(VmCluster):
         # Separate LUNs would sync in parallel, but slices of one disk do so only when told to.
         budget = SyncBudgetArgs(self.new_proposal_id(), parallel=True)
         self.client(writer).call(Verb.SYNC_BUDGET, budget)
+        self._start_loads()
+        return writer
+
+    def _start_loads(self):
         for number, guest in enumerate(self.lab.guests):
             # A real host has more CPUs, so its applications do not wait for the daemon's.
             guest.run("chrt -a -R -f -p 20 $PPID")
             lane = str(0 if self.exclusive else number)
             command = ["chrt", "-f", "10", "python", "-I", "-S", str(LOAD), REPORT, lane]
             self.loads[guest.name] = guest.spawn("load", command)
-        return writer
 
     def create_arrays(self, count):
         """Create a few at a time, because --create scans every unused disk."""
@@ -107,7 +111,8 @@ class ManyArrays(VmCluster):
         return CreateArgs("", f"r{number}", 1, len(paths), paths, **options)
 
     def _call_all(self, verb, requests):
-        """Send the requests side by side. Repeat those that are refused while a node is fenced."""
+        """Send the requests side by side. Repeat those that are refused while a node is fenced,
+        but not one whose round has failed, as it does if it times out in the node's queue."""
         sockets = {name: self.lab[name].tunnel(SOCKET_PATH) for name in self.daemons}
 
         def call(request):
@@ -117,8 +122,9 @@ class ManyArrays(VmCluster):
                 while True:
                     try:
                         return client.call(verb, args._replace(proposal=self.new_proposal_id()))
-                    except RefusedError:
-                        if verb is not Verb.ACTIVATE or time.monotonic() > end_s:
+                    except RefusedError as error:
+                        is_timeout = error.code == Code.PREPARE_FAILED
+                        if verb is not Verb.ACTIVATE or is_timeout or time.monotonic() > end_s:
                             raise
                         time.sleep(POLL_S)
 
@@ -214,8 +220,32 @@ class ManyArrays(VmCluster):
         before, began_s = self.records("node1"), time.monotonic()
         self.power_cut("node1")
         requests = [("node2", ActivateArgs("", array, run_after_wait=True)) for array in before]
+        self._activate(requests, before)
+        return time.monotonic() - began_s
+
+    def cold_start(self):
+        """Cut the power of all hosts, boot them, and give them the arrays in turn. Return the
+        seconds from the daemons' start until all arrays take writes."""
+        before = {x: one for name in self.daemons for x, one in self.records(name).items()}
+        for name in [*self.daemons]:
+            self.power_cut(name)
+        for guest in self.lab.guests:
+            guest.start()
+        self.lab.each(lambda guest: guest.wait_ready())
+        add_slices(self.lab, range(self.count))
+        self._start_loads()
+        began_s, names = time.monotonic(), [guest.name for guest in self.lab.guests]
+        self.start()
+        self.writer()
+        requests = [
+            (names[n % len(names)], ActivateArgs("", f"r{n}", run_after_wait=True))
+            for n in range(self.count)
+        ]
+        self._activate(requests, before)
+        return time.monotonic() - began_s
+
+    def _activate(self, requests, before):
         self._call_all(Verb.ACTIVATE, requests)
         self.until_writing()
-        took_s, after = time.monotonic() - began_s, self.records("node2")
+        after = {x: one for name in self.daemons for x, one in self.records(name).items()}
         assert all(after[array]["found"] >= one["acknowledged"] for array, one in before.items())
-        return took_s
