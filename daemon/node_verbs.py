@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from mdcluster.config.settings import SPEED_KIB_MAX
 from mdcluster.control import verbs
+from mdcluster.control.checkup import Checkup
 from mdcluster.control.dry_run import ChangePlan, DryRunData, NodePlan
 from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounters
 from mdcluster.control.server import ReplySink
@@ -54,6 +55,7 @@ class NodeVerbs:
     ) -> None:
         self._remote_calls = remote_calls
         self._view = view
+        self._checker = checker
         self._fence_drill = fence_drill
         self._driver = driver
         self._set_speed = set_speed
@@ -65,8 +67,7 @@ class NodeVerbs:
 
     async def answer(self, args: Args, sink: ReplySink) -> None:
         if isinstance(args, verbs.CheckupArgs):
-            node = self._connected_node(args.node)
-            sink.done("", await self._remote_calls.call(node, CHECKUP, None, CHECKUP_TIMEOUT_S))
+            sink.done("", await self._check(args))
         elif isinstance(args, verbs.DiagnosticsArgs):
             node, name = self._connected_node(args.node), args.file[:60]
             sink.done(
@@ -91,6 +92,12 @@ class NodeVerbs:
         assert isinstance(args, SyncSpeedArgs)
         nodes = tuple(NodePlan(x, ("applies the limit",)) for x in self._connected_voters(args))
         return DryRunData(self._view().name, (ChangePlan("SyncSpeed", nodes=nodes),))
+
+    async def _check(self, args: verbs.CheckupArgs) -> Checkup:
+        node = self._connected_node(args.node)
+        if args.fencing_only and node == self._view().me.node:
+            return await self._checker.check_fencing()
+        return await self._remote_calls.call(node, CHECKUP, None, CHECKUP_TIMEOUT_S)
 
     def _connected_node(self, word: str) -> NodeId:
         view = self._view()
