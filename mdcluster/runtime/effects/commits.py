@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -19,6 +20,7 @@ from mdcluster.runtime.effects.copy_checks import CopyChecks
 from mdcluster.runtime.effects.ownership import OwnershipGuard
 from mdcluster.runtime.effects.reservations import MemberReservations
 from mdcluster.runtime.effects.runner import Handlers, Runner, logging_errors
+from mdcluster.runtime.effects.start_turns import StartTurns
 from mdcluster.runtime.interfaces import Applier
 
 GATES_RETRY_MIN_S: Final = 1.0
@@ -34,6 +36,7 @@ class CommitEffects:
     _copy_checks: CopyChecks
     _reservations: MemberReservations | None
     _on_applied: Callable[[ArrayState], Awaitable[None]]
+    _start_turns: StartTurns = field(default_factory=StartTurns)
     _gates_due: set[ArrayId] = field(default_factory=set)
     _gate_retries: dict[ArrayId, tuple[asyncio.TimerHandle, float]] = field(default_factory=dict)
     _newest_queued: dict[str, CommitVersion] = field(default_factory=dict)
@@ -57,9 +60,13 @@ class CommitEffects:
 
     async def _apply_unless_superseded(self, effect: effects.Apply) -> None:
         """The core ignores the result of an older entry, which may use a disk that hangs."""
-        if not self._is_superseded(effect):
-            self._newest_queued.pop(effect.entry.key, None)
-            await self._apply(effect)
+        state = effect.entry.state
+        is_start = self._applier.wants(state) and not self._run.is_running(state.uuid)
+        needs_turn = is_start and not self._is_superseded(effect)
+        async with self._start_turns.turn() if needs_turn else nullcontext():
+            if not self._is_superseded(effect):
+                self._newest_queued.pop(effect.entry.key, None)
+                await self._apply(effect)
 
     def _is_superseded(self, effect: effects.Apply) -> bool:
         return effect.entry.version < self._newest_queued.get(effect.entry.key, ZERO_VERSION)
