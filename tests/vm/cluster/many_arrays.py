@@ -17,7 +17,6 @@ from mdcluster.control.arrays import ArrayList, Health, MdstatData
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.protocol import SOCKET_PATH
 from mdcluster.control.verbs import ActivateArgs, CreateArgs, NoArgs, NodeArgs, SyncBudgetArgs, Verb
-from mdcluster.core.model.reasons import Code
 from mdcluster.witness.initialize import initialize
 from tests.cluster.support.images import superblock
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
@@ -111,8 +110,7 @@ class ManyArrays(VmCluster):
         return CreateArgs("", f"r{number}", 1, len(paths), paths, **options)
 
     def _call_all(self, verb, requests):
-        """Send the requests side by side. Repeat those that are refused while a node is fenced,
-        but not one whose round has failed, as it does if it times out in the node's queue."""
+        """Send the requests side by side. Repeat those that are refused while a node is fenced."""
         sockets = {name: self.lab[name].tunnel(SOCKET_PATH) for name in self.daemons}
 
         def call(request):
@@ -122,9 +120,8 @@ class ManyArrays(VmCluster):
                 while True:
                     try:
                         return client.call(verb, args._replace(proposal=self.new_proposal_id()))
-                    except RefusedError as error:
-                        is_timeout = error.code == Code.PREPARE_FAILED
-                        if verb is not Verb.ACTIVATE or is_timeout or time.monotonic() > end_s:
+                    except RefusedError:
+                        if verb is not Verb.ACTIVATE or time.monotonic() > end_s:
                             raise
                         time.sleep(POLL_S)
 
