@@ -11,8 +11,8 @@ them. While a commit is unapplied, it probes the members instead, and for those 
 * It leaves an array that it cannot start while other nodes' writes wait for it, and joins later.
 
 Applies are also slow when dozens of arrays start at once, and probing them all would starve them.
-So an apply that shows no trouble is probed the more rarely the more of them there are. The oldest
-ones are always probed, and a member that begins to fail there has all others probed.
+So only the oldest applies, and those with an error, have their members probed in every period. With
+N slow applies, each of the others waits N periods. Any probe that newly fails ends all those waits.
 """
 
 from collections.abc import Callable, Iterator
