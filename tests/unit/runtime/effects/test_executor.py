@@ -69,6 +69,7 @@ from mdcluster.md.results import (
 )
 from mdcluster.members.disks.verifying import FoundDevices
 from mdcluster.runtime.effects.array_records import UNCLEAN_STOP_MESSAGE
+from mdcluster.runtime.effects.start_turns import StartTurns
 from mdcluster.scheduling.workers import IoTimeoutError
 from tests.support.member_builders import make_executor
 from tests.unit.limits import LIMIT_S
@@ -577,6 +578,21 @@ async def run_an_array(rig: Rig) -> None:
     await rig.wait_until(lambda: "activate" in rig.driver.calls)
     rig.driver.calls.clear()
     rig.driver.last_args.clear()
+
+
+async def test_only_an_apply_that_starts_an_array_needs_a_turn(rig, monkeypatch):
+    running_at_turns, turn = [], StartTurns.turn
+
+    def noted_turn(self):
+        running_at_turns.append(rig.driver.running)
+        return turn(self)
+
+    monkeypatch.setattr(StartTurns, "turn", noted_turn)
+    await run_an_array(rig)
+    effect, applied = apply(4)
+    rig.start(effect)
+    await rig.wait_for_events(applied)
+    assert running_at_turns == [False]
 
 
 async def test_an_array_in_use_is_not_prepared_for_its_stop(rig: Rig) -> None:
