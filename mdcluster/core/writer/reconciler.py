@@ -248,6 +248,8 @@ class Reconciler:
         self._propose_sync(state)
 
     def _propose_sync(self, state: ArrayState) -> None:
+        if self._yields_to_starts(state):
+            return
         kind, runs_here = needs_sync(state), self._replica.runs(state)
         enabled = state.name not in self._env.config.limits.skip_crash_repair
         sync = self._syncs.jobs.get(state.uuid)
@@ -273,6 +275,13 @@ class Reconciler:
                 self._commits.propose_internal(changes.ResumeScrub(state.uuid))
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)
+
+    def _yields_to_starts(self, state: ArrayState) -> bool:
+        """Return whether a new sync must wait, since it would take the CPU from this node's starts.
+        Suspect ranges do not wait, because hosts may read old data until they are compared."""
+        if state.sync or state.suspect_ranges:
+            return False
+        return self._commits.starts.is_busy(self._env.me, self._commits.pipelines.values())
 
     def _awaits_takeover(self, state: ArrayState) -> bool:
         """Return whether the array's next owner will soon sync it. A start on the writer in the

@@ -126,6 +126,7 @@ class WriterTerm:
             stable_state.version_on_members,
             commits.has_unapplied_stop,
             commits.has_unapplied_readonly,
+            commits.starts.has_just_started,
         )
         self.planner = RoundPlanner(
             *base,

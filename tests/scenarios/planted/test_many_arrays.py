@@ -8,7 +8,7 @@ from mdcluster.core.liveness.write_grace import WriteGrace, is_steady
 from mdcluster.core.local.read_pinning import ReadPinning
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.writer import auto_re_add, pacer
-from mdcluster.core.writer.commit import catch_up, rounds
+from mdcluster.core.writer.commit import catch_up, rounds, start_progress
 from mdcluster.core.writer.reconciler import Reconciler
 from tests.scenarios import md
 from tests.scenarios.runner import Runner, scenario_path
@@ -98,6 +98,26 @@ BUGS = {
         *(rounds, "OPENS_PER_DEADLINE", 1000),
         "many-arrays-starts",
         "expect not saw ClientReply",
+    ),
+    "completed_starts_renew_no_round": (
+        *(start_progress, "PROGRESS_LASTS_MS", 0),
+        "many-arrays-scan-behind-starts",
+        "expect not saw ClientReply p3",
+    ),
+    "one_start_renews_rounds_for_ever": (
+        *(start_progress, "PROGRESS_LASTS_MS", FOREVER_MS),
+        "many-arrays-scan-behind-starts",
+        "expect saw ClientReply p3 refused",
+    ),
+    "syncs_compete_with_starts": (
+        *(Reconciler, "_yields_to_starts", lambda *_: False),
+        "many-arrays-starts-before-syncs",
+        "expect not saw a: Apply r0",
+    ),
+    "a_hung_start_holds_up_syncs": (
+        *(start_progress, "PROGRESS_LASTS_MS", FOREVER_MS),
+        "many-arrays-starts-before-syncs",
+        "expect saw a: Apply r0",
     ),
     "re_adds_postponed_without_limit": (
         *(auto_re_add, "_BURST_MAX_MS", FOREVER_MS),

@@ -57,6 +57,7 @@ from mdcluster.core.writer.commit.replication import Replication
 from mdcluster.core.writer.commit.replies import REFUSALS_KEPT_MAX, Replies
 from mdcluster.core.writer.commit.resends import REPLY_ALLOWANCE_MS, Resends
 from mdcluster.core.writer.commit.shared import CommitHooks, Shared
+from mdcluster.core.writer.commit.start_progress import StartProgress
 from mdcluster.core.writer.commit.superblock_writes import (
     SUPERBLOCK_RETRY_MAX_MS,
     SUPERBLOCK_TIMER,
@@ -92,6 +93,7 @@ class Commits:
         self._env = env
         self._stable_state = stable_state
         self.applied = ApplyProgress(env, detector)
+        self.starts = StartProgress(env)
         shared = Shared(env, stable_state, election, detector, hooks, memory, self.applied)
         self._shared = shared
         self.pipelines = shared.pipelines
@@ -191,6 +193,8 @@ class Commits:
         self._refreshes.on_superblock_timer(key)
 
     def on_apply_ack(self, sender: Incarnation, msg: ApplyAck) -> None:
+        if pipeline := self.pipelines.get(msg.key):
+            self.starts.on_applied(pipeline, sender, msg.version)
         self._unblocking.on_apply_ack(sender, msg)
 
     def unblock_before_fence(self, pipeline: Pipeline) -> None:

@@ -26,6 +26,7 @@ from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline, Proposa
 from mdcluster.core.writer.commit.replies import Replies
 from mdcluster.core.writer.commit.resends import Resends
 from mdcluster.core.writer.commit.shared import Part, Shared, is_still_queued, pending_proposals
+from mdcluster.core.writer.commit.start_progress import starting_nodes
 from mdcluster.core.writer.commit.superblock_writes import SUPERBLOCK_TIMER, SuperblockWrites
 
 
@@ -119,7 +120,8 @@ class Replication(Part):
             if isinstance(state, ArrayState):
                 must.update(x for x in state.running if pipeline.must_apply_on(x, state))
         removed = None if proposal is None else _removed_devices(before, entry.state)
-        commit = UnappliedCommit(entry, frozenset(must), proposal, removed)
+        starts_on = starting_nodes(before, entry.state)
+        commit = UnappliedCommit(entry, frozenset(must), proposal, removed, starts_on=starts_on)
         if len(pipeline.unapplied) > 1 and all(
             c.is_version_bump for c in (*pipeline.unapplied[-2:], commit)
         ):
