@@ -72,7 +72,7 @@ def encode(bundle: Bundle) -> bytes:
     }
     data: bytes = msgpack.packb(record)
     if len(data) > BLOB_BYTES_MAX:
-        limit = f"{BLOB_BYTES_MAX // 1000} kB"
+        limit = f"{BLOB_BYTES_MAX >> 20} MiB"
         raise GuestError(f"its definition, UEFI variables and TPM state exceed {limit} when packed")
     return data
 
