@@ -18,7 +18,10 @@ _TIMEOUT_S: Final = 30.0
 
 
 def autoactivation_dangers(arrays: Iterable[ArrayState], root: Path = Path("/")) -> list[Finding]:
-    """Find the active devices that rely on udev. Their mounts would fail at the next boot."""
+    """Find the active devices that rely on udev, on a host that has yet to get the rule.
+
+    Once the rule is installed, their mounts would fail at the next boot.
+    """
     if has_udev_rule(root):
         return []
     found = list[str]()

@@ -116,7 +116,8 @@ class Upgrade:
             self._send_profile_to(sender.node)  # The first one was encoded without the hazards.
 
     def _is_held_below_hazards(self, peer: NodeId) -> bool:
-        """Return whether the peer's release decodes hazards, although its offer has none."""
+        """Return whether the peer's release decodes a profile's fence hazards, although the peer
+        offers a feature level without them, as it may with `feature_level_max`."""
         if peer not in self.profiles or _HAZARDS.exists_at(self.feature_levels[peer]):
             return False
         release = [int(number) for number in re.findall("[0-9]{1,9}", self.profiles[peer].version)]

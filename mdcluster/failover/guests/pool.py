@@ -206,7 +206,8 @@ class Pool:
     def _may_take(self, guest: LocalGuest) -> bool:
         """Return whether this host's libvirt may become the guest's home.
 
-        The owner also adds a guest that the hook has let start just before a move.
+        It may not if the guest was admitted for a migration, since that copy may never have run.
+        During a move, the owner adds a guest only if the hook may have let one start just before.
         """
         uuid, assignment, progress = guest.domain.uuid, self._assignment, self._keeper.progress
         if not assignment.is_placed(uuid) or progress.duty.has_admitted(guest.name):
@@ -379,7 +380,11 @@ class Pool:
         return known.domain.name if known else uuid
 
     def _note_stored(self, order: PoolOrder, assignment: Assignment) -> list[str]:
-        """Note the guests that this host has yet to restore. Return which have the same name."""
+        """Note the guests that this host has yet to restore. Return a message for each name clash.
+
+        A guest is noted under the name in its definition (`own_name`), or its UUID if that name
+        is taken.
+        """
         before, problems = notes_of(self._keeper), list[str]()
         notes = {name: one for name, one in before.items() if one.is_home}
         for name, uuid in self._stored_names().items():

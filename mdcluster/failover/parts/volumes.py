@@ -176,6 +176,10 @@ class _Group:
         self._done = inputs
 
     async def _have_all(self, use: VolumeUse) -> None:
+        """Have all volumes active with current maps, and guard those of other hosts' guests.
+
+        The guards come first, so that the caller can unlock the group even if the activation fails.
+        """
         # While the group is unlocked here, no other host has changed it.
         self._has_all |= not self._host.lvm_locks.holds(self.name)
         if not self._has_all:
@@ -439,7 +443,8 @@ class Volumes:
         return None
 
     def sharing_obstacle(self) -> str | None:
-        """Return why two hosts cannot have all volumes at once, as they do without a share."""
+        """Return why two hosts cannot both have all volumes active, or None. A live migration
+        needs that if the assignment has no `Share`, which divides the guests among the hosts."""
         anchors = (group.anchor(name) for group in self._groups for name in group.volumes)
         anchor = next(filter(None, anchors), None)
         return anchor and f"{anchor}, so it cannot be active on two hosts"

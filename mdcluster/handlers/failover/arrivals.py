@@ -156,6 +156,7 @@ class Arrivals:
 
 
 def _without_passwords(domain: Domain) -> str:
+    """Return the XML without console passwords and disk cookies, to keep them on this host."""
     root = ElementTree.fromstring(domain.xml)
     for console in root.iterfind("devices/graphics"):
         console.attrib.pop("passwd", None)

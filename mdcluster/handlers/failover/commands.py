@@ -282,6 +282,7 @@ def _is_partial(args: FailoverMoveArgs | NodeArgs) -> TypeGuard[FailoverMoveArgs
 def _tell_hindrances(
     goals: Mapping[ArrayId, Goal], prospects: Mapping[ArrayId, Prospect], sink: ReplySink
 ) -> None:
+    """Warn the client of each guest or failover that the command cannot migrate live."""
     checked = (
         (goal.before, prospects[array]) for array, goal in goals.items() if array in prospects
     )

@@ -176,6 +176,8 @@ class SetExchange(SetMigration):
         return any(self._peers[failover.key].holdings.get(node) != holding for node in askers)
 
     def _report_if_spread(self, failover: Failover) -> None:
+        """On the owner, offer the latest set's digest for the writer to commit, once the connected
+        candidates have that set or `REPORT_WAIT_MS` has passed."""
         peers, latest = self._peers[failover.key], self._shelf(failover.key).latest
         if peers.spreading[0] != latest:
             peers.spreading = latest, boottime_ms()

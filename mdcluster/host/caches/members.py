@@ -66,6 +66,7 @@ class BlockingSwitch:
 
 
 def _switch(disk: Path, *, trial: bool) -> CacheState:
+    """Switch off one disk's cache. A `trial` changes nothing, and predicts the result."""
     state = disks.switch_off(disk, trial=trial)
     if state is CacheState.SWITCHED_OFF and not trial:
         log.info("switched off the write cache of /dev/%s", disk.name)

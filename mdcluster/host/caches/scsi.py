@@ -78,7 +78,8 @@ def _gets_flushes(disk: Path) -> bool:
 
 
 def _is_queue_overridden(disk: Path) -> bool:
-    """An administrator has written to `queue/write_cache`. On Linux 6.1, a rescan undoes that."""
+    """Return whether an administrator has written to `queue/write_cache`. On Linux 6.1, a rescan
+    undoes that. Call this only for a disk that gets no flushes: its `cache_type` then disagrees."""
     modes = (read_attribute(one, "cache_type") for one in disk.glob("device/scsi_disk/*"))
     return any(mode.startswith("write back") for mode in modes)
 

@@ -346,7 +346,10 @@ class _Future:
         states: list[ArrayState],
         owner: str = "",
     ) -> Restarts:
-        """Call `place`, each time without the nodes so far that could not activate the arrays."""
+        """Return the first result of `place` whose new hosts can all activate the arrays.
+
+        `place` gets the nodes to avoid: those for which `succession.admit` has returned a failure.
+        """
         index, barred = self._index, set[str]()
         admitted = {owner, *(index.name_of(one) for one in states[0].running)}
         while True:
