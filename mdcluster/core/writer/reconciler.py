@@ -278,10 +278,9 @@ class Reconciler:
 
     def _yields_to_starts(self, state: ArrayState) -> bool:
         """Return whether a new sync must wait, since it would take the CPU from this node's starts.
-        Suspect ranges do not wait, because hosts may read old data until they are compared."""
-        if state.sync or state.suspect_ranges:
-            return False
-        return self._commits.starts.is_busy(self._env.me, self._commits.pipelines.values())
+        An array does not wait if it lacks a copy, or if hosts may read old data from one."""
+        is_urgent = state.degraded or state.suspect_ranges
+        return not (state.sync or is_urgent) and self._commits.starts.is_busy(self._env.me)
 
     def _awaits_takeover(self, state: ArrayState) -> bool:
         """Return whether the array's next owner will soon sync it. A start on the writer in the

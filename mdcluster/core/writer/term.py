@@ -126,7 +126,7 @@ class WriterTerm:
             stable_state.version_on_members,
             commits.has_unapplied_stop,
             commits.has_unapplied_readonly,
-            commits.starts.has_just_started,
+            commits.starts.last_progress_ms,
         )
         self.planner = RoundPlanner(
             *base,

@@ -100,14 +100,9 @@ BUGS = {
         "expect not saw ClientReply",
     ),
     "completed_starts_renew_no_round": (
-        *(start_progress, "PROGRESS_LASTS_MS", 0),
+        *(start_progress.StartProgress, "last_progress_ms", lambda *_: 0),
         "many-arrays-scan-behind-starts",
         "expect not saw ClientReply p3",
-    ),
-    "one_start_renews_rounds_for_ever": (
-        *(start_progress, "PROGRESS_LASTS_MS", FOREVER_MS),
-        "many-arrays-scan-behind-starts",
-        "expect saw ClientReply p3 refused",
     ),
     "syncs_compete_with_starts": (
         *(Reconciler, "_yields_to_starts", lambda *_: False),
@@ -115,7 +110,7 @@ BUGS = {
         "expect not saw a: Apply r0",
     ),
     "a_hung_start_holds_up_syncs": (
-        *(start_progress, "PROGRESS_LASTS_MS", FOREVER_MS),
+        *(start_progress, "GAP_MAX_MS", FOREVER_MS),
         "many-arrays-starts-before-syncs",
         "expect saw a: Apply r0",
     ),

@@ -93,10 +93,10 @@ class Commits:
         self._env = env
         self._stable_state = stable_state
         self.applied = ApplyProgress(env, detector)
-        self.starts = StartProgress(env)
         shared = Shared(env, stable_state, election, detector, hooks, memory, self.applied)
         self._shared = shared
         self.pipelines = shared.pipelines
+        self.starts = StartProgress(env, self.pipelines)
         self.blank_slots = BlankSlots(env, stable_state)
         self.evaluator = ProposalEvaluator(
             env,
@@ -193,8 +193,7 @@ class Commits:
         self._refreshes.on_superblock_timer(key)
 
     def on_apply_ack(self, sender: Incarnation, msg: ApplyAck) -> None:
-        if pipeline := self.pipelines.get(msg.key):
-            self.starts.on_applied(pipeline, sender, msg.version)
+        self.starts.on_applied(msg.key, sender, msg.version)
         self._unblocking.on_apply_ack(sender, msg)
 
     def unblock_before_fence(self, pipeline: Pipeline) -> None:

@@ -103,7 +103,7 @@ class Rounds:
         version_on_members: Callable[[ArrayId], CommitVersion],
         has_unapplied_stop: Callable[[ArrayId, Incarnation], bool],
         has_unapplied_readonly: Callable[[ArrayId, Incarnation], bool],
-        has_just_started: Callable[[Incarnation], bool],
+        last_start_ms: Callable[[Incarnation], int],
     ) -> None:
         self._env = env
         self._term = term
@@ -112,7 +112,7 @@ class Rounds:
         self.version_on_members = version_on_members
         self.has_unapplied_stop = has_unapplied_stop
         self.has_unapplied_readonly = has_unapplied_readonly
-        self._has_just_started = has_just_started
+        self._last_start_ms = last_start_ms
         self.rounds: dict[int, Round] = {}
 
     def close(self) -> None:
@@ -322,9 +322,10 @@ class Rounds:
         if round_ is None:
             return
         missing = sorted(round_.participants - set(round_.replies))
-        if round_.kind is RoundKind.OPEN and missing and all(map(self._has_just_started, missing)):
+        if round_.kind is RoundKind.OPEN and missing:
             # A node's scan queues behind its starts of other arrays.
-            renewed_ms = self._env.now_ms + self._env.timing.prepare_deadline_ms
+            started_ms = min(map(self._last_start_ms, missing))
+            renewed_ms = started_ms + self._env.timing.prepare_deadline_ms
             round_.deadline_ms = max(round_.deadline_ms, renewed_ms)
         if self._env.now_ms >= round_.deadline_ms:
             names = (
