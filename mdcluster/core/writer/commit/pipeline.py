@@ -52,7 +52,7 @@ class UnappliedCommit:
     proposal: Proposal | None
     removed_members: frozenset[DeviceId] | None = None  # None if unknown
     first_applied_ms: int | None = None  # the other nodes' deadline to apply runs from this time
-    starts_on: frozenset[Incarnation] = frozenset()
+    starts_on: frozenset[Incarnation] = frozenset()  # the nodes on which it starts the array
 
     @property
     def is_version_bump(self) -> bool:

@@ -22,9 +22,11 @@ SERIES_MAX_MS: Final = 60_000
 
 @dataclass(slots=True)
 class _Series:
+    """Starts that one node has completed in close succession."""
+
     began_ms: int
     latest_ms: int
-    has_more: bool
+    has_more: bool  # another start was waiting when the latest one completed
 
     @property
     def progress_ms(self) -> int:
