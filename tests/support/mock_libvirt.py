@@ -97,7 +97,8 @@ class MockLibvirt:
         """libvirtd can be `stopped` or `hung`. A guest can be `GUEST.unstartable`, `GUEST.deaf` to
         its power button, or have a `GUEST.io-error`. With `GUEST.writes-at-shutdown`, it changes
         its UEFI variables and TPM state as it shuts down. Its migration can be `GUEST.held-STEP`,
-        or `GUEST.loses-reply`, and it can have a `GUEST.backup` job. The host can have `no-ssh`.
+        or `GUEST.loses-reply`, and it can have a `GUEST.backup` job. The host can have `no-ssh`,
+        or a `bad-certificate`.
         With `mdcadm`, its hook reaches the daemon, as it must for guests without a failover."""
         if is_on:
             self.write(f"mock/{name}")
@@ -117,6 +118,20 @@ class MockLibvirt:
 
     def set_cpu(self, model_number, *features):
         self.write("mock/cpu", " ".join((str(model_number), *features)))
+
+    def set_hardware(self, *, cpus, link_mbit):
+        for number in range(cpus):
+            self.write(f"sys/devices/system/cpu/cpu{number}/topology/core_id")
+        self.write("sys/class/net/eth0/device/vendor")
+        self.write("sys/class/net/eth0/speed", f"{link_mbit}\n")
+
+    def set_pace(self, pace):
+        """Make the mock sleep as long as libvirt would work. See `tests/bench/guests.py`."""
+        self.write("mock/pace", json.dumps(pace))
+
+    def migration_options(self, guest):
+        """Return the names of the options of the guest's last migration from this host."""
+        return {*(self.root / f"mock/{guest}.options").read_text().split()}
 
     def set_memory(self, mib):
         self.write("proc/meminfo", f"MemTotal:       {mib * 1024} kB\n")

@@ -90,6 +90,10 @@ def move(old, new):
         os.rename(f"{ROOT}/{old}", f"{ROOT}/{new}")
 
 
+def take_time(step):
+    time.sleep(json.loads(read("mock/pace") or "{}").get(step, 0))
+
+
 def name_option(name):
     return f"guest={name.replace(',', ',,')},debug-threads=on"
 
@@ -416,6 +420,7 @@ def list_guests(options):
 
 
 def define(options):
+    take_time("define_s")
     with open(options["file"]) as file:
         save_definition(*admit(file.read()))
 
@@ -498,6 +503,7 @@ def boot(name, xml, options):
     if "force-boot" in options:
         remove(f"{LIBRARY}/save/{name}.save")
     call_hook(name, "prepare", xml)
+    take_time("start_s")
     domain = ElementTree.fromstring(xml)
     if (variables := domain.findtext("os/nvram")) and not exists(variables):
         write(variables, "blank")
@@ -694,6 +700,7 @@ def connect(uri):
         node, logs = uri.split("/")[2], json.loads(read("mock/host"))["logs"]
         if exists("mock/no-ssh"):
             raise Refusal(f"Cannot recv data: ssh: connect to host {node}: No route to host")
+        take_time("ssh_s")
         ROOT = os.readlink(f"{logs}/.{node}")
 
 
@@ -712,6 +719,9 @@ def migrate(options):
     running_pid(name := options["domain"])
     if exists(f"mock/{name}.backup"):
         raise Refusal("Timed out during operation: cannot acquire state change lock")
+    if "tls" in options and exists("mock/bad-certificate"):
+        raise Refusal("internal error: The server certificate has expired")
+    write(f"mock/{name}.options", " ".join(options))
     live = inactive(live_definition(name))
     xml = definition(name) if is_persistent(name) else live
     if "xml" in options:
@@ -752,6 +762,21 @@ def hold_at(name, step):
         time.sleep(0.01)
 
 
+def copy_memory(name, xml):
+    """Take the time of a copy through one tunnel, on a link that all migrations share."""
+    if not (pace := json.loads(read("mock/pace") or "{}")):
+        return
+    take_time("incoming_s")
+    left_gbit, last_s = int(parse(xml).findtext("memory")) * 8192 / 1e9, time.monotonic()
+    write(f"mock/on-link/{name}", "")
+    while left_gbit > 0:
+        rate = min(pace["tunnel_gbit"], pace["link_gbit"] / len(entries("mock/on-link")))
+        time.sleep(min(0.1, left_gbit / rate))
+        left_gbit -= rate * ((now_s := time.monotonic()) - last_s)
+        last_s = now_s
+    remove(f"mock/on-link/{name}")
+
+
 def state_files(xml):
     domain = ElementTree.fromstring(xml)
     tpm = f"var/lib/libvirt/swtpm/{domain.findtext('uuid')}/tpm2/tpm2-00.permall"
@@ -761,6 +786,7 @@ def state_files(xml):
 def run_migration(name, live, xml, options):
     pid, uri, files = running_pid(name), options["desturi"], {}
     hold_at(name, "copying")
+    copy_memory(name, live)
 
     def arrive():
         if exists("mock/stopped"):
@@ -1075,6 +1101,7 @@ class Guest:
         os.write(self.writes, f"{self.counter} {self.host['node']} {os.getpid()}\n".encode())
 
     def shut_down(self):
+        take_time("shutdown_s")
         if exists(f"mock/{self.name}.writes-at-shutdown"):
             for path in state_files(self.xml):
                 write(path, f"shut down on {self.host['node']}")

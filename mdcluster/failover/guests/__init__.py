@@ -16,7 +16,8 @@ area* of the failover's first array, and the guests that have one are the failov
 * In a move, the source sends its guests or shuts them down (`handover.py`), and the target admits
   them (`duties.py`). `obstacles.py` finds the reasons against a live migration, with
   `migratable.py` for the guests' devices and `cpus.py` for the hosts' CPUs. `sending.py` migrates
-  one guest, and `departure.py` notices when that guest has left.
+  one guest, `transport.py` chooses ssh or TLS for it, and `departure.py` notices when it has left.
+* `bounds.py` says how many guests start or migrate side by side.
 * `volumes.py` finds each guest's logical volumes, and `power.py` starts or shuts down one guest.
 * `unmanaged.py` migrates a guest that has no failover, for `mdcadm --migrate-guest`.
 * The daemon checks that the guests could start on this host (`handlers/failover/guest_checks.py`,

@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from mdcluster.core.model.failover import Duty
 from mdcluster.failover.guests import obstacles
+from mdcluster.failover.guests.bounds import side_by_side
 from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.notes import WITH_QEMU, GuestKeeper, notes_of, save_duty
 from mdcluster.failover.guests.permits import GuestMark, Permits
@@ -110,19 +111,22 @@ class Duties:
 
     async def admit(self, assignment: Assignment) -> None:
         """Let the moving guests arrive. One whose volumes cannot be mapped stays behind."""
-        refused = list[GuestObstacle]()
-        for guest in self._expected(assignment):
+        refused, expected = dict[str, GuestObstacle](), self._expected(assignment)
+
+        async def admit(guest: str) -> None:
             if self._permits.has(guest, GuestMark.MAY_ARRIVE, uuid := self._uuids.get(guest, "")):
-                continue
+                return
             try:
                 await self._volumes.prepare_arrival(uuid)
             except GuestError as error:
-                refused.append(GuestObstacle(guest, f"{guest} cannot have its disks: {error}"))
-                continue
+                refused[guest] = GuestObstacle(guest, f"{guest} cannot have its disks: {error}")
+                return
             if not self._saved.has_admitted(guest):
                 save_duty(self._keeper, is_admitting=True, admitted=(*self._saved.admitted, guest))
             self._permits.give(guest, GuestMark.MAY_ARRIVE, uuid)
-        save_duty(self._keeper, refused=(*refused,))
+
+        await side_by_side(admit, expected, len(expected))
+        save_duty(self._keeper, refused=tuple(refused[x] for x in expected if x in refused))
 
     def arrivals(self, states: Mapping[str, State]) -> set[str]:
         """Return the guests that are migrating here, or have arrived and were never resumed."""

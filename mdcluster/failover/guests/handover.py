@@ -6,13 +6,14 @@ Each guest is tried once in a move, since only the move's end has the target kil
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from mdcluster.core.model.failover import Duty
-from mdcluster.failover.guests import obstacles
+from mdcluster.failover.guests import bounds, obstacles
+from mdcluster.failover.guests.bounds import side_by_side
 from mdcluster.failover.guests.notes import (
     WITH_QEMU,
     GuestKeeper,
@@ -29,29 +30,15 @@ from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.guests import GuestObstacle
 from mdcluster.failover.model.records import Assignment, DutyProgress
+from mdcluster.scheduling.workers import IoTimeoutError
 
 log = logging.getLogger("mdcluster.daemon")
 
-MIGRATIONS_MAX: Final = 2
-"""How many guests migrate side by side. They share one link, and each must outrun its guest."""
 POLL_S: Final = 0.05
 RETRY_S: Final = 1.0
 KILL_WAIT_MS: Final = 3000
-
-
-async def side_by_side[T](
-    work: Callable[[T], Awaitable[None]], items: Iterable[T], count: int
-) -> None:
-    """Work on `count` of the items at a time. An error is raised only after all have ended."""
-    slots = asyncio.Semaphore(count)
-
-    async def in_turn(item: T) -> None:
-        async with slots:
-            await work(item)
-
-    for result in await asyncio.gather(*map(in_turn, items), return_exceptions=True):
-        if result:
-            raise result
+_LINK_DEADLINE_MS: Final = 2000
+_NAMED_MAX: Final = 2
 
 
 class Handover:
@@ -130,7 +117,7 @@ class Handover:
                 result = result._replace(error=f"the migration of {guest} was interrupted")
             self._end_migration(guest, result)
 
-        await side_by_side(recover, self._saved.in_transit, MIGRATIONS_MAX)
+        await side_by_side(recover, self._saved.in_transit, bounds.MIGRATIONS_MAX)
         save_duty(
             self._keeper,
             step="",
@@ -156,9 +143,15 @@ class Handover:
             found = [GuestObstacle(guest, outlook.obstacle) for guest in guests]
         self._hold_back(*found)
         send = partial(self._send, assignment=assignment, guests=guests)
-        await side_by_side(send, guests, MIGRATIONS_MAX if assignment.share else 1)
+        await side_by_side(send, guests, await self._bound() if assignment.share else 1)
 
     # --- a live migration ----------------------------------------------------------------------
+
+    async def _bound(self) -> int:
+        count = partial(bounds.migrations, self._processes.files)
+        with suppress(OSError, IoTimeoutError):
+            return await self._host.check_threads.run("the network cards", _LINK_DEADLINE_MS, count)
+        return bounds.MIGRATIONS_MIN
 
     async def _send(self, guest: str, assignment: Assignment, guests: Sequence[str]) -> None:
         if not (guest in self.due(assignment) and self._is_wanted(guest)):
@@ -188,6 +181,11 @@ class Handover:
         self._percents[guest] = percent
         names, least = " and ".join(self._percents), min(self._percents.values())
         numbers = " and ".join(str(guests.index(one) + 1) for one in self._percents)
+        if (count := len(self._percents)) > _NAMED_MAX:
+            names, numbers = (
+                f"{count} guests",
+                f"up to {max(map(guests.index, self._percents)) + 1}",
+            )
         step = f"migrating {names} to {self._saved.peer} ({numbers} of {len(guests)})"
         save_duty(self._keeper, step=f"{step}, {least} %" if least else step)
 

@@ -1,11 +1,11 @@
 """The reasons why some of a failover's guests cannot migrate live."""
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
 from xml.etree import ElementTree
 
-from mdcluster.failover.guests import checks, cpus, migratable
+from mdcluster.failover.guests import bounds, checks, cpus, migratable
 from mdcluster.failover.guests.domain import Domain, GuestError, SourceKind
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.locations import Locator
@@ -57,7 +57,7 @@ async def of_departure(
         read = partial(_running, files, own, spec)
         key = f"the running guests of {spec.name}"
         domains, of_files = await host.check_threads.run(key, _FILES_DEADLINE_MS, read)
-        found += [*of_files, *[one async for one in _jobs(here, files, domains)]]
+        found += [*of_files, *await _jobs(here, files, domains)]
         try:
             await there.states()
         except VirshError as error:
@@ -87,20 +87,24 @@ def _running(
 
 async def _jobs(
     virsh: Virsh, files: LibvirtFiles, domains: Sequence[Domain]
-) -> AsyncIterator[GuestObstacle]:
-    for domain in domains:
-        if files.has_push_backup(domain.name):
-            continue
+) -> list[GuestObstacle]:
+    found = list[GuestObstacle]()
+
+    async def ask(domain: Domain) -> None:
         try:
             job = job_of(await virsh.call("domjobinfo", "--domain", domain.uuid))
         except VirshError:
             if (state := (await virsh.states()).get(domain.name)) and state.is_active:
                 raise
-            continue  # The guest has just ended.
+            return  # The guest has just ended.
         if job:
             see = command("domjobinfo", domain.name, domain.uuid)
-            cause = f"{domain.name} is busy with {_JOB_LABELS[job]}"
-            yield GuestObstacle(domain.name, f"{cause}; wait for its end, and see {see}")
+            text = f"{domain.name} is busy with {_JOB_LABELS[job]}; wait for its end, and see {see}"
+            found.append(GuestObstacle(domain.name, text))
+
+    asked = [one for one in domains if not files.has_push_backup(one.name)]
+    await bounds.side_by_side(ask, asked, bounds.MIGRATIONS_MAX)
+    return sorted(found)
 
 
 async def of_target(here: Virsh, there: Virsh, peer: str, domains: Sequence[Domain]) -> list[str]:

@@ -18,11 +18,12 @@ from functools import partial
 from typing import Any, Final
 
 from mdcluster.core.model.failover import Action, GuestState, ServiceState
-from mdcluster.failover.guests import checks, last_stop, memory
+from mdcluster.failover.guests import bounds, checks, last_stop, memory
+from mdcluster.failover.guests.bounds import side_by_side
 from mdcluster.failover.guests.bundles import Bundle
 from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
 from mdcluster.failover.guests.duties import Duties
-from mdcluster.failover.guests.handover import Handover, side_by_side
+from mdcluster.failover.guests.handover import Handover
 from mdcluster.failover.guests.notes import WITH_QEMU, GuestKeeper, assignment_of, note, notes_of
 from mdcluster.failover.guests.packing import writable_disks
 from mdcluster.failover.guests.permits import GuestMark, Permits
@@ -51,8 +52,6 @@ log = logging.getLogger("mdcluster.daemon")
 POLL_S: Final = 0.05
 RETRY_MS: Final = 15_000
 """The delay before libvirt is asked again to start a guest."""
-STARTS_MAX: Final = 4
-"""How many guests start side by side."""
 WATCH_S: Final = 5.0
 """The longest time between two looks at the other guests, while some are sent."""
 ORDER_WAIT_MS: Final = 3000
@@ -82,7 +81,8 @@ class Guests(ServicePart):
         self._duties = Duties(host, keeper, libvirt, volumes)
         self._handover = Handover(host, commands, keeper, libvirt, volumes)
         self._stalls = GuestStalls(keeper, host.now_ms)
-        self._preparing = asyncio.Lock()
+        self._starts_max = bounds.starts(self._files)
+        self._reserving = asyncio.Lock()
         self._booting: dict[str, Domain] = {}
         self._has_stored = self._is_killed = False
 
@@ -350,7 +350,8 @@ class Guests(ServicePart):
 
         listed = self._keeper.progress.job.spec.guests
         await side_by_side(act, [one for one in reactions if one.name in listed], 1)
-        await side_by_side(act, [one for one in reactions if one.name not in listed], STARTS_MAX)
+        others = [one for one in reactions if one.name not in listed]
+        await side_by_side(act, others, self._starts_max)
 
     async def _act(
         self, known: GuestProgress, reaction: Reaction, seen: GuestCondition | None
@@ -365,22 +366,20 @@ class Guests(ServicePart):
     async def _start(self, known: GuestProgress, seen: GuestCondition | None) -> None:
         guest = known.name
         self.step = f"starting the guest {guest}"
+        checking = asyncio.create_task(self._checked_bundle(known, seen))
         try:
-            async with self._preparing:  # Each guest must count the memory of those before it.
-                bundle = await self._prepare(known)
-                if refusal := await self._refusal(bundle, bundle.domain):
-                    raise GuestError(refusal)
-                if seen is GuestCondition.PANICKED:
-                    await self._virsh.destroy(guest)
+            # The checks run side by side, but the guests get their memory in the pool's order.
+            async with self._reserving:
+                bundle = await checking
                 wanted = [*self._booting.values(), bundle.domain]
                 lack = await self._pool.in_thread(partial(memory.shortfall, self._files, wanted))
                 if lack:
                     raise GuestError(lack)
-                await self._volumes.prepare(bundle.domain)
-                is_wanted = self._known.get(guest, known).state is GuestState.UNSTARTED
-                if not (is_wanted and self._host.lease_left_ms() > 0 and self._permit(known)):
-                    return
                 self._booting[guest] = bundle.domain
+            await self._volumes.prepare(bundle.domain)
+            is_wanted = self._known.get(guest, known).state is GuestState.UNSTARTED
+            if not (is_wanted and self._host.lease_left_ms() > 0 and self._permit(known)):
+                return
             self._note(guest, tried_ms=self._host.now_ms(), is_starting=True)
             await self._boot(guest, bundle)
         except GuestError as error:
@@ -389,8 +388,17 @@ class Guests(ServicePart):
                 self._note(guest, detail=str(error), is_starting=False)
                 return
         finally:
+            checking.cancel()
             self._booting.pop(guest, None)
         self._note(guest, state=GuestState.RUNNING, detail="", is_starting=False)
+
+    async def _checked_bundle(self, known: GuestProgress, seen: GuestCondition | None) -> Bundle:
+        bundle = await self._prepare(known)
+        if refusal := await self._refusal(bundle, bundle.domain):
+            raise GuestError(refusal)
+        if seen is GuestCondition.PANICKED:
+            await self._virsh.destroy(known.name)
+        return bundle
 
     async def _boot(self, guest: str, bundle: Bundle) -> None:
         if not bundle.running_xml:

@@ -18,8 +18,8 @@ disk, a takeover would use the old disk until the new bundle is stored.
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
+from contextlib import asynccontextmanager, closing, suppress
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Final
@@ -64,13 +64,39 @@ def libvirt_files(host: Host, setup: HostSetup) -> LibvirtFiles:
     return LibvirtFiles(host.root / setup.libvirt_root.lstrip("/"))
 
 
+class _SharedLock:
+    """A lock that several tasks can share. All get it in the order in which they have asked."""
+
+    def __init__(self) -> None:
+        self._turn, self._unshared, self._sharers = asyncio.Lock(), asyncio.Event(), 0
+
+    @asynccontextmanager
+    async def alone(self) -> AsyncIterator[None]:
+        async with self._turn:
+            if self._sharers:
+                await self._unshared.wait()
+            yield
+
+    @asynccontextmanager
+    async def shared(self) -> AsyncIterator[None]:
+        async with self._turn:
+            self._sharers += 1
+            self._unshared.clear()
+        try:
+            yield
+        finally:
+            self._sharers -= 1
+            if not self._sharers:
+                self._unshared.set()
+
+
 class Pool:
     """It lasts for one epoch of the failover, or until the agent ends."""
 
     def __init__(self, host: Host, keeper: GuestKeeper) -> None:
         self._host, self._keeper = host, keeper
         self._blobs, self._permits = Blobs(host.mailbox.directory), Permits(host.mailbox.directory)
-        self._lock, self._wake = asyncio.Lock(), asyncio.Event()
+        self._lock, self._wake = _SharedLock(), asyncio.Event()
         self._is_open = False
         self._scan = Scan({}, {})
         self._bundles: dict[str, Bundle] = {}  # by digest
@@ -160,7 +186,7 @@ class Pool:
         self._is_open = False
 
     async def _round(self) -> PoolOrder | None:
-        async with self._lock:
+        async with self._lock.alone():
             order, problems = self.order, list[str]()
             order = None if order and order.error else order
             self._packed = set()
@@ -503,7 +529,7 @@ class Pool:
     async def release(self, names: Collection[str]) -> None:
         """End this host's part as the home of guests that had ended before the last `follow`, as
         far as the area has their last bundles."""
-        async with self._lock:
+        async with self._lock.alone():
             stored = self._packed - {*self._unstored()}
             for known in self._keeper.progress.guests:
                 if known.name in names and known.uuid in stored:
@@ -533,7 +559,7 @@ class Pool:
         subject = order.turn, order.known, {x: self._stored_name(x) for x in self._stored}
         if self._tidied == subject or order.is_fixed:
             return
-        async with self._lock:
+        async with self._lock.alone():
             names, removed = self._stored_names(), list[bool]()
             for uuid, guest in self._scan.guests.items():
                 stored, at_home = self.versions_of(uuid)
@@ -562,8 +588,9 @@ class Pool:
         """Make the guest at home here, if it is not yet, and return its bundle.
 
         Call this only for a guest that is placed here, after `follow` has returned an order.
+        Different guests can be restored side by side.
         """
-        async with self._lock:
+        async with self._lock.shared():
             known = notes_of(self._keeper).get(name, GuestProgress(name))
             bundle = self._usable(known)
             await self.in_thread(

@@ -84,7 +84,7 @@ class QemuWatch:
     """Tells which guests have a QEMU process on this host."""
 
     def __init__(self, files: LibvirtFiles) -> None:
-        self._files = files
+        self.files = files
         self._known: dict[str, Qemu] = {}
 
     def is_running(self, guest: str) -> bool:
@@ -92,24 +92,24 @@ class QemuWatch:
 
     def has_push_backup(self, guest: str) -> bool:
         with suppress(OSError):
-            return self._files.has_push_backup(guest) and self.is_running(guest)
+            return self.files.has_push_backup(guest) and self.is_running(guest)
         return False
 
     def departure(self, guest: str) -> Departure:
         def can_execute() -> bool:
             return (qemu := self._qemu(guest)) is not None and qemu.can_execute
 
-        return Departure(self._files.log_file(guest), can_execute)
+        return Departure(self.files.log_file(guest), can_execute)
 
     def has_migrated(self, guest: str) -> bool:
         """Return whether the guest's log ends with its migration to another host."""
         with suppress(OSError):
-            return last_stop.was_migration(self._files.log_file(guest))
+            return last_stop.was_migration(self.files.log_file(guest))
         return False
 
     def _qemu(self, guest: str) -> Qemu | None:
         known = self._known.get(guest)
-        if not (known and known.is_alive) and (found := find_qemu(self._files, guest)):
+        if not (known and known.is_alive) and (found := find_qemu(self.files, guest)):
             self._known[guest] = found
         return self._known.get(guest)
 

@@ -4,6 +4,9 @@ If the target's last reply is lost, libvirt lets the guest keep running on this 
 target has a complete copy. So the copy arrives paused. This host resumes it only after the
 migration has made the guest's QEMU here exit. The caller sees to it that a copy which is never
 resumed is killed.
+
+A migration that fails over TLS is repeated through the tunnel, so that an expired certificate never
+costs a guest its restart. That needs a target without a copy from the first attempt.
 """
 
 import asyncio
@@ -15,7 +18,9 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
+from mdcluster.failover.guests import transport
 from mdcluster.failover.guests.processes import QemuWatch
+from mdcluster.failover.guests.transport import Transport
 from mdcluster.failover.guests.virsh import QUERY_S, State, Virsh, VirshError
 from mdcluster.failover.host.commands import Commands, Dialogue, summarise
 
@@ -30,7 +35,7 @@ RESUME_MS: Final = 30_000
 """How long the sender keeps trying to resume an arrived guest, which is paused meanwhile."""
 BACKUP_END_MS: Final = 60_000
 # Without --auto-converge, a guest that keeps changing its memory would never leave.
-_OPTIONS: Final = ("--live", "--suspend", "--p2p", "--tunnelled", "--auto-converge")
+_OPTIONS: Final = ("--live", "--suspend", "--p2p", "--auto-converge")
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 _DATA: Final = re.compile(rf"^Data (remaining|total): +([\d.]+) ({'|'.join(_UNITS)})", re.MULTILINE)
 _NO_JOB: Final = re.compile(r"^Job type: +None", re.MULTILINE)
@@ -120,6 +125,7 @@ class GuestMigration:
         self._now_ms, self._commands, self._may_resume = now_ms, commands, may_resume
         self._virsh, self._processes = libvirt
         self._guest, self._peer = route
+        self._there = Virsh(commands.run, self._virsh.program, uri_of(self._peer))
         self._uuid = ""  # It is looked up before the migration, to keep the guest's pause short.
 
     async def run(
@@ -138,6 +144,27 @@ class GuestMigration:
         except VirshError as refusal:
             return MigrationResult(Place.HERE, f"{self._guest} did not migrate: {refusal}")
         options = options if is_transient else ("--persistent", *options)
+        chosen = await transport.choose(self._commands.run, self._processes.files, self._peer)
+        if chosen is Transport.TLS:
+            log.info("guest %s: its memory goes over TLS", self._guest)
+            result = await self._send(is_wanted, on_progress, (*chosen.value, *options))
+            if result.place is Place.THERE or not (await self._may_repeat() and is_wanted()):
+                return result
+            log.warning("TLS has failed, so ssh is tried: %s", result.error)
+        return await self._send(is_wanted, on_progress, (*Transport.TUNNEL.value, *options))
+
+    async def _may_repeat(self) -> bool:
+        with suppress(VirshError):
+            copy = (await self._there.states()).get(self._guest)
+            return not (copy and copy.is_active) and self._processes.is_running(self._guest)
+        return False
+
+    async def _send(
+        self,
+        is_wanted: Callable[[], bool],
+        on_progress: Callable[[int], None],
+        options: Sequence[str],
+    ) -> MigrationResult:
         # The connection for the resume is opened first, since the guest would have to wait for it.
         async with self._remote_shell() as shell:
             departure = asyncio.create_task(self._processes.departure(self._guest).wait())
@@ -267,8 +294,7 @@ class GuestMigration:
 
     async def _try_resume(self, shell: Dialogue) -> _Attempt:
         try:
-            there = Virsh(self._commands.run, self._virsh.program, uri_of(self._peer))
-            uuid = self._uuid or await there.uuid_of(self._guest)
+            uuid = self._uuid or await self._there.uuid_of(self._guest)
         except VirshError as error:
             return _Attempt(str(error), may_pass=True)
         if not self._may_resume():  # The look-up may have taken long.

@@ -1,7 +1,7 @@
 """The live migration of a guest that has no failover, from this host to another node.
 
-`sending.py` lets the guest arrive paused, through ssh, and resumes it only after its QEMU here has
-ended. Without a failover, no agent on the target helps, so this module adds three rules:
+`sending.py` lets the guest arrive paused, and resumes it only after its QEMU here has ended.
+Without a failover, no agent on the target helps, so this module adds three rules:
 
 * The XML that is sent carries a *ticket*, without which libvirt's hook on the target refuses the
   guest. Neither the guest on this host nor its definition on the target ever has a valid one.

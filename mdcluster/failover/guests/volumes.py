@@ -3,8 +3,10 @@
 An *anchored* guest can run only on the owner, and never migrates live.
 """
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import lru_cache, partial
 
 from mdcluster.core.model.failover import GUESTS_MAX
@@ -22,6 +24,14 @@ from mdcluster.failover.parts.volumes import VolumeName, Volumes, VolumeUse
 _parsed = lru_cache(maxsize=2 * GUESTS_MAX)(parse_domain)
 
 
+@dataclass(slots=True)
+class _Batch:
+    """The volumes of the guests that wait for the same run of LVM."""
+
+    names: set[VolumeName] = field(default_factory=set)
+    is_mapped: bool = False
+
+
 class GuestVolumes:
     """It lasts as long as its `Pool`."""
 
@@ -29,6 +39,7 @@ class GuestVolumes:
         self._keeper, self._pool, self._volumes = keeper, pool, Volumes(host, keeper)
         self._by_uuid: Mapping[str, frozenset[VolumeName]] = {}
         self._wanted: Assignment | None = None
+        self._next_batch, self._mapping = _Batch(), asyncio.Lock()
 
     async def watch(self, wake: Callable[[], None]) -> None:
         await self._volumes.watch(wake)
@@ -96,12 +107,29 @@ class GuestVolumes:
         find = partial(checks.logical_volumes, self._pool.files, domain, spec)
         found = await self._pool.in_thread(find)
         try:
-            await self._volumes.prepare([one for one, is_required in found.items() if is_required])
+            await self._map({one for one, is_required in found.items() if is_required})
         except PartError as error:
             raise GuestError(str(error)) from None
         for optional in (one for one, is_required in found.items() if not is_required):
             with suppress(PartError):
                 await self._volumes.prepare([optional])
+
+    async def _map(self, names: set[VolumeName]) -> None:
+        """LVM runs one command at a time, so the guests that wait for it share the next one.
+
+        If that fails, each guest tries alone, and gets only its own error.
+        """
+        batch = self._next_batch
+        batch.names |= names
+        async with self._mapping:
+            if batch is self._next_batch:
+                self._next_batch = _Batch()
+                if batch.names != names:
+                    with suppress(PartError):
+                        await self._volumes.prepare(batch.names)
+                        batch.is_mapped = True
+            if not batch.is_mapped:
+                await self._volumes.prepare(names)
 
     async def prepare_arrival(self, uuid: str) -> None:
         if stored := self._pool.versions_of(uuid)[0]:
