@@ -1,5 +1,6 @@
 """The reasons why some of a failover's guests cannot migrate live."""
 
+import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
@@ -57,19 +58,31 @@ async def of_departure(
         read = partial(_running, files, own, spec)
         key = f"the running guests of {spec.name}"
         domains, of_files = await host.check_threads.run(key, _FILES_DEADLINE_MS, read)
-        found += [*of_files, *await _jobs(here, files, domains)]
+        # One question for all guests saves most of the calls through ssh.
+        jobs, reached, lacks = await asyncio.gather(
+            _jobs(here, files, domains),
+            there.states(),
+            of_target(here, there, peer, domains),
+            return_exceptions=True,
+        )
+        found += [*of_files, *_result(jobs)]
         try:
-            await there.states()
+            _result(reached)
         except VirshError as error:
             cause = f"root on {setup.node} does not reach libvirt on {peer} by ssh: {error}"
             return MoveOutlook(cause, (*found,))
-        # One question for all guests saves most of the calls through ssh.
-        for domain in domains if await of_target(here, there, peer, domains) else ():
+        for domain in domains if _result(lacks) else ():
             texts = await of_target(here, there, peer, [domain])
             found += (GuestObstacle(domain.name, text) for text in texts)
     except (GuestError, OSError, IoTimeoutError) as error:
         return MoveOutlook(str(error))
     return MoveOutlook(guests=(*found,))
+
+
+def _result[T](outcome: T | BaseException) -> T:
+    if isinstance(outcome, BaseException):
+        raise outcome
+    return outcome
 
 
 def _running(

@@ -250,7 +250,8 @@ class GuestMigration:
             return None
 
     async def _job_info(self) -> str:
-        return await self._virsh.call_on("domjobinfo", self._guest)
+        uuid = self._uuid or await self._virsh.uuid_of(self._guest)
+        return await self._virsh.call("domjobinfo", "--domain", uuid)
 
     async def _abort(self) -> bool:
         """Abort the guest's job if it is a migration, and return whether it was one.
