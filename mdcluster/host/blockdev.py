@@ -28,8 +28,9 @@ def sysfs_dir(path: str) -> Path | None:
 
 
 def read_attribute(device: Path, name: str) -> str:
-    try:
-        return (device / name).read_text(errors="replace").strip()
+    try:  # This is called often, and costs half as much as `Path.read_text`.
+        with open(f"{device}/{name}", "rb", buffering=0) as file:
+            return file.read().decode(errors="replace").strip()
     except OSError:
         return ""
 

@@ -7,7 +7,7 @@ Descriptors are ordinary ones, and each call lends its descriptor to the helper.
 
 import os
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from mmap import mmap
@@ -31,13 +31,30 @@ def writing_for(array: str) -> Iterator[None]:
 
 
 def open_disk(path: Path | str, flags: int) -> int:
+    _await_earlier_writes(path)
+    return helper.call(syscalls.open_disk, str(path), flags | os.O_CLOEXEC)
+
+
+def read_disk(
+    path: str, flags: int, extents: Sequence[tuple[int, int]]
+) -> tuple[syscalls.DiskFacts, list[bytes | int]]:
+    """Open, read and close in one call, since a call of the helper costs more than a read."""
+    _await_earlier_writes(path)
+    return helper.call(syscalls.read_disk, path, flags | os.O_CLOEXEC, extents)
+
+
+def flush_disk(path: str, number: int) -> int:
+    _await_earlier_writes(path)
+    return helper.call(syscalls.flush_disk, path, number)
+
+
+def _await_earlier_writes(path: Path | str) -> None:
     """Like a disk that hangs, this waits while an earlier daemon's write to it is in flight."""
     while earlier_writes.is_pending(earlier_writes.ANY_DISK) and earlier_writes.is_pending(
         earlier_writes.disk_subject(os.stat(path))
     ):
         helper.raise_if_stopping()
         time.sleep(_POLL_S)
-    return helper.call(syscalls.open_disk, str(path), flags | os.O_CLOEXEC)
 
 
 def close(fd: int) -> None:

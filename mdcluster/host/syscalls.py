@@ -17,10 +17,11 @@ import mmap
 import os
 import signal
 import socket
+import stat
 import struct
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -36,6 +37,11 @@ _CLOSE_RANGE, _CLOSE_RANGE_UNSHARE = 436, 2  # the same on all supported archite
 _PR_SET_PDEATHSIG: Final = 1
 _MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT
 _STACK_BYTES: Final = 256 * 1024
+_BLKGETSIZE64: Final = 0x80081272  # linux/fs.h, _IOR(0x12, 114, size_t)
+_BLKSSZGET: Final = 0x1268  # linux/fs.h, _IO(0x12, 104)
+
+type DiskFacts = tuple[tuple[int, int], int, int]
+"""A disk's identity (`blockdev.DiskIdentity`), size in bytes, and logical block size."""
 
 
 class _File:
@@ -107,6 +113,49 @@ def pread(fd: int, length_bytes: int, offset_bytes: int) -> memoryview:
     return buffer[: os.preadv(fd, [buffer], offset_bytes)]
 
 
+def describe_disk(fd: int) -> DiskFacts:
+    """Raise OSError unless this is a block device or a regular file. This call does not sleep."""
+    status = os.fstat(fd)
+    if stat.S_ISREG(status.st_mode):
+        return (status.st_dev, status.st_ino), status.st_size, 512
+    if not stat.S_ISBLK(status.st_mode):
+        raise OSError(errno.EINVAL, "neither a block device nor a regular file")
+    size_bytes = int.from_bytes(fcntl.ioctl(fd, _BLKGETSIZE64, bytes(8)), sys.byteorder)
+    block_bytes = int.from_bytes(fcntl.ioctl(fd, _BLKSSZGET, bytes(4)), sys.byteorder)
+    return (0, status.st_rdev), size_bytes, block_bytes
+
+
+def read_disk(
+    path: str, flags: int, extents: Sequence[tuple[int, int]]
+) -> tuple[DiskFacts, list[bytes | int]]:
+    """Open the disk, read each (offset, length) in turn, and close it. A failed read gives its
+    errno, and is the last."""
+    fd, results = os.open(path, flags), list[bytes | int]()
+    try:
+        facts = describe_disk(fd)
+        try:
+            for offset_bytes, length_bytes in extents:
+                results.append(bytes(pread(fd, length_bytes, offset_bytes)))
+        except OSError as error:
+            results.append(error.errno or errno.EIO)
+        return facts, results
+    finally:
+        os.close(fd)
+
+
+def flush_disk(path: str, number: int) -> int:
+    """Flush the disk, unless the path names another one by now. Return the flush's errno, or 0."""
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        if os.fstat(fd).st_rdev == number:
+            os.fsync(fd)
+    except OSError as error:
+        return error.errno or errno.EIO
+    finally:
+        os.close(fd)
+    return 0
+
+
 def pwrite(fd: int, data: memoryview, offset_bytes: int) -> int:
     buffer = _aligned_buffer(len(data))
     buffer[:] = data
@@ -141,10 +190,11 @@ def command(
 
 
 _ARRAY_CALLS: Final = (open_device, close_device, ioctl, drop_page_cache)
-_OTHER_CALLS: Final = (write, probe_exclusive, open_disk, release, pread, pwrite, fsync, fdatasync)
+_PATH_CALLS: Final = (write, probe_exclusive, open_disk, read_disk, flush_disk)
+_DESCRIPTOR_CALLS: Final = (release, pread, pwrite, fsync, fdatasync, command)
 ARRAY_CALLS: Final = frozenset(call.__name__ for call in _ARRAY_CALLS)
 _CALLS: Final[dict[str, Callable[..., Any]]] = {
-    call.__name__: call for call in (*_ARRAY_CALLS, *_OTHER_CALLS, command)
+    call.__name__: call for call in (*_ARRAY_CALLS, *_PATH_CALLS, *_DESCRIPTOR_CALLS)
 }
 
 

@@ -223,8 +223,8 @@ def _create_or_update_area(
         import_md_cluster_bitmaps(path, state, member, proof.superblock, gated)
     voter = _commit_ring_index(header, require_uuid(write.me, "node"))
     assert voter is not None
-    with DeviceReader(path) as reader:
-        at = header.area.ring_offset_bytes(voter)
+    at = header.area.ring_offset_bytes(voter)
+    with DeviceReader(path, [(at, layout.RING_BYTES)] * 2) as reader:
         raw = reader.read_stable(lambda: read_ring(reader, at, []))
     ring = rings.decode_ring(raw, voter, header, path)
     refuse_newer_format(ring.problems)

@@ -20,8 +20,8 @@ from mdcluster.members.discovery.device_scan import DeviceScan, scan_device
 from mdcluster.metadata.cluster_area import may_belong_to_member
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DeviceError, DeviceLocation, MetadataError
-from mdcluster.metadata.scan import read_header_copies, read_member
-from mdcluster.metadata.superblock import BLOCK, MAGIC, SUPER_BYTES, SUPER_OFFSET_BYTES, decode
+from mdcluster.metadata.scan import HEADERS_READ, SUPERBLOCK_READ, read_header_copies, read_member
+from mdcluster.metadata.superblock import BLOCK, MAGIC, SUPER_OFFSET_BYTES, decode
 
 _MAGIC_BYTES = MAGIC.to_bytes(4, "little")
 
@@ -45,14 +45,14 @@ def expected_metadata(
 
 def read_superblock_and_headers(path: str) -> tuple[bytes, list[bytes]]:
     """A block with a bad sector reads as b"". Raise MetadataError if the disk is unreachable."""
-    with DeviceReader(path) as reader:
+    with DeviceReader(path, (SUPERBLOCK_READ, HEADERS_READ)) as reader:
         with suppress(DeviceError):
-            return reader.read(SUPER_OFFSET_BYTES, SUPER_BYTES), read_header_copies(reader, [])
+            return reader.read(*SUPERBLOCK_READ), read_header_copies(reader, [])
         # Only a read that fails between two good ones shows a bad sector, and not an outage.
         _require_answer(reader)
         superblock, headers = b"", read_header_copies(reader, [])
         with suppress(DeviceError):
-            superblock = reader.read(SUPER_OFFSET_BYTES, SUPER_BYTES)
+            superblock = reader.read(*SUPERBLOCK_READ)
         _require_answer(reader)
         return superblock, headers
 

@@ -20,6 +20,7 @@ from mdcluster.metadata.layout import AREA_OFFSET_BYTES
 from mdcluster.metadata.superblock import BLOCK, Superblock
 
 NONCE_OFFSET_BYTES: Final = AREA_OFFSET_BYTES - BLOCK
+NONCE_READ: Final = NONCE_OFFSET_BYTES, BLOCK
 NONCE_BYTES: Final = 16
 _RANDOM_BYTES: Final = 8
 _MAGIC: Final = b"MDCLNONC"
@@ -74,7 +75,7 @@ def read_nonce(device: DeviceReader, superblock: Superblock | None) -> Nonce | N
     if device.size_bytes < NONCE_OFFSET_BYTES + BLOCK:
         return None
     try:
-        return decode_nonce(device.read(NONCE_OFFSET_BYTES, BLOCK))
+        return decode_nonce(device.read(*NONCE_READ))
     except DeviceError:
         if superblock is None or not superblock.has_guard_bit:
             raise

@@ -19,7 +19,7 @@ from mdcluster.members.errors import AdoptedByOtherClusterError
 from mdcluster.metadata.cluster_area import newest_header
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import MetadataError
-from mdcluster.metadata.scan import read_header_copies
+from mdcluster.metadata.scan import HEADERS_READ, read_header_copies
 from mdcluster.scheduling.clock import boottime_ms
 
 RECHECK_INTERVAL_MS: Final = 250
@@ -68,7 +68,7 @@ class OwnerCheck:
         ours = self.cluster_uuid()
         try:
             if copies is None:
-                with DeviceReader(path) as device:
+                with DeviceReader(path, [HEADERS_READ]) as device:
                     copies = read_header_copies(device, [])
             read = ours, hashlib.sha256(b"".join(copies)).digest()
             if self._verified_headers.get(path) == read:

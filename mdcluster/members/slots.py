@@ -73,8 +73,9 @@ def zero_slot(
     verify_member(path, require_uuid(state.uuid, "array"), require_uuid(member.device, "device"))
     area = area_layout(state)
     at_bytes = slot_offset_sectors(state, index) * SECTOR
-    with DeviceReader(path) as reader, suppress(DeviceError):  # An unreadable slot is zeroed too.
-        if not any(reader.read(at_bytes, area.slot_bytes)):
+    slot = at_bytes, area.slot_bytes
+    with DeviceReader(path, [slot]) as reader, suppress(DeviceError):  # Unreadable is not zero.
+        if reader.read(*slot) == bytes(area.slot_bytes):
             return
     with DeviceWriter(path, check, bypass_udev=True) as writer:
         writer.write(at_bytes, bytes(area.slot_bytes))

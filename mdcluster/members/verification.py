@@ -6,6 +6,7 @@ from uuid import UUID
 
 from mdcluster.members.errors import WrongDeviceError
 from mdcluster.members.nonce_format import (
+    NONCE_READ,
     changed_since_nonce,
     read_nonce,
     why_plain_member_unusable,
@@ -14,7 +15,13 @@ from mdcluster.metadata import cluster_area, layout
 from mdcluster.metadata.cluster_area import AreaHeader
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import DeviceError, MetadataError, NewerFormatError
-from mdcluster.metadata.scan import read_header_copies, read_member, read_open_member
+from mdcluster.metadata.scan import (
+    HEADERS_READ,
+    MEMBER_READS,
+    read_header_copies,
+    read_member,
+    read_open_member,
+)
 from mdcluster.metadata.superblock import MAGIC, SUPER_OFFSET_BYTES, Superblock
 
 
@@ -38,7 +45,7 @@ def verify_member(path: str, array: UUID, device: UUID) -> VerifiedMember:
     only if the superblock is torn. If other data has replaced the superblock, the disk has been
     reused and the header is a leftover.
     """
-    with DeviceReader(path) as reader:
+    with DeviceReader(path, (*MEMBER_READS, NONCE_READ, HEADERS_READ, HEADERS_READ)) as reader:
         superblock = read_open_member(reader, with_rings=False).superblock
         nonce = read_nonce(reader, superblock)
         if nonce is not None and not _same_ids(nonce.array, nonce.device, array, device):

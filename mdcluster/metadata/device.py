@@ -6,27 +6,23 @@ first passes a check that the caller supplies, normally the write gate.
 """
 
 import errno
-import fcntl
 import hashlib
 import mmap
 import os
 import stat
-import struct
-import sys
 import threading
 import time
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, Self
 from uuid import uuid4
 
-from mdcluster.host import disk_io
+from mdcluster.host import disk_io, helper, syscalls
 from mdcluster.metadata import errors
 from mdcluster.metadata.own_writes import write_in_flight
 from mdcluster.metadata.superblock import BLOCK
 
-BLKGETSIZE64: Final = 0x80081272  # linux/fs.h, _IOR(0x12, 114, size_t)
-BLKSSZGET: Final = 0x1268  # linux/fs.h, _IO(0x12, 104)
 READ_BYTES_MAX: Final = 16 * 1024 * 1024
 READ_ATTEMPTS: Final = 5
 REREAD_PAUSE_S: Final = 0.001
@@ -34,8 +30,12 @@ REREAD_PAUSE_S: Final = 0.001
 
 REUSED_BUFFER_BYTES: Final = 64 * 1024
 
+type Extent = tuple[int, int]
+"""An offset and a length, in bytes."""
+
 _per_thread = threading.local()
 
+_OPEN_FLAGS: Final = os.O_CLOEXEC | os.O_NONBLOCK  # Without O_NONBLOCK, opening a FIFO would hang.
 _NO_DIRECT_IO_ERRNOS: Final = (errno.EINVAL, errno.EOPNOTSUPP)
 WRITE_REJECTED_ERRNOS: Final = (
     errno.EREMOTEIO,
@@ -50,7 +50,7 @@ EPERM from a read-only device. A reservation conflict is omitted, since it conce
 
 def open_direct(path: str, flags: int) -> tuple[int, bool]:
     """Open with O_DIRECT if supported (not on tmpfs). Return the fd and whether it is direct."""
-    flags |= os.O_CLOEXEC | os.O_NONBLOCK  # Without O_NONBLOCK, opening a FIFO would hang.
+    flags |= _OPEN_FLAGS
     try:
         return disk_io.open_disk(path, flags | os.O_DIRECT), True
     except OSError as exc:
@@ -89,17 +89,6 @@ def _aligned_buffer(length_bytes: int) -> memoryview:
     return memoryview(_per_thread.buffer)[:length_bytes]
 
 
-def _size_bytes(fd: int) -> int:
-    """Return the size of a block device or regular file. Raise `OSError` for other file types."""
-    mode = os.fstat(fd).st_mode
-    if stat.S_ISBLK(mode):
-        (size,) = struct.unpack("=Q", fcntl.ioctl(fd, BLKGETSIZE64, bytes(8)))
-        return int(size)
-    if stat.S_ISREG(mode):
-        return os.lseek(fd, 0, os.SEEK_END)
-    raise OSError(errno.EINVAL, "neither a block device nor a regular file")
-
-
 def _device_error(location: errors.DeviceLocation, action: str, exc: OSError) -> errors.DeviceError:
     advice = {
         errno.ENOENT: "check the path",
@@ -116,21 +105,30 @@ def _device_error(location: errors.DeviceLocation, action: str, exc: OSError) ->
     return kind(location, f"cannot {action}: {exc.strerror or exc}", advice)
 
 
+def _open_error(path: str, exc: OSError | ValueError) -> errors.DeviceError:
+    """A null byte in the path raises `ValueError`."""
+    cause = exc if isinstance(exc, OSError) else OSError(errno.EINVAL, str(exc))
+    return _device_error(errors.DeviceLocation(path), "open it", cause)
+
+
 class _Device:
-    def __init__(self, path: str, flags: int, *, bypass_udev: bool = False) -> None:
-        self.path = path
+    def __init__(self, path: str) -> None:
+        self.path, self._fd, self.uses_direct_io = path, -1, True
+        self.size_bytes = self.block_bytes = 0  # A file has blocks of 512 bytes.
+
+    def _open(self, flags: int, *, bypass_udev: bool = False) -> syscalls.DiskFacts:
         try:
             self._fd, self.uses_direct_io = (open_without_udev if bypass_udev else open_direct)(
-                path, flags
+                self.path, flags
             )
-        except (OSError, ValueError) as exc:  # A null byte in the path raises `ValueError`.
-            cause = exc if isinstance(exc, OSError) else OSError(errno.EINVAL, str(exc))
-            raise _device_error(errors.DeviceLocation(path), "open it", cause) from exc
+        except (OSError, ValueError) as exc:
+            raise _open_error(self.path, exc) from exc
         try:
-            self.size_bytes = _size_bytes(self._fd)
+            return syscalls.describe_disk(self._fd)
         except OSError as exc:
             self.close()
-            raise _device_error(errors.DeviceLocation(path), "determine its size", exc) from exc
+            location = errors.DeviceLocation(self.path)
+            raise _device_error(location, "determine its size", exc) from exc
 
     def close(self) -> None:
         fd, self._fd = self._fd, -1
@@ -150,21 +148,40 @@ class _Device:
 
 
 class DeviceReader(_Device):
-    def __init__(self, path: str) -> None:
-        super().__init__(path, os.O_RDONLY)
-        self._read_hash: hashlib._Hash | None = None
+    """A member device, opened for metadata reads.
 
-    @property
-    def block_bytes(self) -> int:
-        """The device's logical block size, or 512 for a file. A failure raises `DeviceError`."""
-        if not stat.S_ISBLK(os.fstat(self._fd).st_mode):
-            return 512
+    `expected` lists the reads that the caller will probably make, in their order. The helper
+    process then makes them all in one call. From the first read that differs, the rest are dropped.
+    """
+
+    def __init__(self, path: str, expected: Sequence[Extent] = ()) -> None:
+        super().__init__(path)
+        self._read_hash: hashlib._Hash | None = None
+        self._read_ahead: deque[tuple[Extent, bytes | int]] = deque()
+        facts = self._read_expected(expected) if expected and helper.is_used() else None
+        self._is_open_due = facts is not None
+        self._identity, self.size_bytes, self.block_bytes = facts or self._open(os.O_RDONLY)
+
+    def _read_expected(self, expected: Sequence[Extent]) -> syscalls.DiskFacts | None:
+        """Return None if the device takes no direct I/O."""
+        flags = os.O_RDONLY | os.O_DIRECT | _OPEN_FLAGS
         try:
-            return int.from_bytes(fcntl.ioctl(self._fd, BLKSSZGET, bytes(4)), sys.byteorder)
-        except OSError as exc:
-            raise _device_error(
-                errors.DeviceLocation(self.path), "determine its block size", exc
-            ) from exc
+            facts, results = disk_io.read_disk(self.path, flags, expected)
+        except (OSError, ValueError) as exc:
+            if isinstance(exc, OSError) and exc.errno in _NO_DIRECT_IO_ERRNOS:
+                return None
+            raise _open_error(self.path, exc) from exc
+        self._read_ahead.extend(zip(expected, results, strict=False))
+        return facts
+
+    def _open_if_due(self) -> None:
+        if self._is_open_due:
+            if self._open(os.O_RDONLY)[0] != self._identity:
+                self.close()
+                raise errors.DeviceError(
+                    errors.DeviceLocation(self.path), "another device has its name now", "try again"
+                )
+            self._is_open_due = False
 
     def read(self, offset_bytes: int, length_bytes: int) -> bytes:
         """Return exactly the requested bytes, read from the device and not from the page cache.
@@ -229,6 +246,12 @@ class DeviceReader(_Device):
     ) -> bytes:
         if not length_bytes:
             return b""
+        if self._read_ahead and self._read_ahead[0][0] == (offset_bytes, length_bytes):
+            if isinstance(result := self._read_ahead.popleft()[1], int):
+                raise _device_error(location, "read", OSError(result, os.strerror(result)))
+            return result
+        self._read_ahead.clear()
+        self._open_if_due()
         parts = bytearray()
         with _aligned_buffer(length_bytes) as buffer:
             try:
@@ -255,7 +278,9 @@ class DeviceWriter(_Device):
     def __init__(
         self, path: str, check_write_allowed: Callable[[], None], *, bypass_udev: bool = False
     ) -> None:
-        super().__init__(path, os.O_RDWR | os.O_DSYNC, bypass_udev=bypass_udev)
+        super().__init__(path)
+        facts = self._open(os.O_RDWR | os.O_DSYNC, bypass_udev=bypass_udev)
+        _, self.size_bytes, self.block_bytes = facts
         self._check_write_allowed = check_write_allowed
 
     def write(self, offset_bytes: int, data: bytes) -> None:

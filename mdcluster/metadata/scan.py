@@ -21,6 +21,10 @@ from mdcluster.metadata.rings import Lane, Ring, RingRecord, decode_ring
 
 MAX_DEVICES: Final = 16_384
 EVENT_MARGIN: Final = 1  # mdadm treats a member that is one event behind as current (Assemble.c).
+SUPERBLOCK_READ: Final = sb.SUPER_OFFSET_BYTES, sb.SUPER_BYTES
+HEADERS_READ: Final = layout.AREA_OFFSET_BYTES, layout.HEADER_COPIES * layout.HEADER_BYTES
+MEMBER_READS: Final = (SUPERBLOCK_READ, HEADERS_READ) * 2
+"""What `read_open_member` reads of a sound member, without the rings."""
 # These superblock fields must be equal on all members (mdadm's super1.c, `compare_super1`).
 _ARRAY_WIDE_FIELDS: Final = (
     "ctime",
@@ -208,7 +212,7 @@ def _read_metadata(device: DeviceReader, with_rings: bool) -> ScannedDevice:
 
 def _read_superblock(device: DeviceReader) -> sb.Superblock:
     """Read the 1.2 superblock. If the device has 0.90, 1.0 or 1.1 instead, the error says so."""
-    raw = device.read(sb.SUPER_OFFSET_BYTES, sb.SUPER_BYTES)
+    raw = device.read(*SUPERBLOCK_READ)
     try:
         return sb.decode(raw, errors.DeviceLocation(device.path, sb.SUPER_OFFSET_BYTES))
     except errors.NoSuperblockError as exc:
@@ -300,7 +304,7 @@ def read_header_copies(device: DeviceReader, problems: list[errors.MetadataError
     """Read both headers of the cluster area. A failed read gives b"" and adds to `problems`."""
     size = layout.HEADER_BYTES
     with suppress(errors.DeviceError):  # After an error, each copy is read alone.
-        both = device.read(layout.AREA_OFFSET_BYTES, layout.HEADER_COPIES * size)
+        both = device.read(*HEADERS_READ)
         return [both[at : at + size] for at in range(0, len(both), size)]
     return [_read_header_copy(device, number, problems) for number in range(layout.HEADER_COPIES)]
 

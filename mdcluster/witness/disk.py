@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from uuid import UUID, uuid4
 
 from mdcluster.core.model.ids import NodeId
-from mdcluster.metadata.device import DeviceReader, DeviceWriter
+from mdcluster.metadata.device import DeviceReader, DeviceWriter, Extent
 from mdcluster.metadata.superblock import BLOCK
 from mdcluster.witness import log
 from mdcluster.witness.client import CODEC, Register, WitnessContents, WitnessError
@@ -111,6 +111,10 @@ def _slot_offset(slot: int) -> int:
     return SLOTS_OFFSET_BYTES + slot * SLOT_BYTES
 
 
+def _slots_extent(first: int) -> Extent:
+    return _slot_offset(first), _SLOTS_PER_READ * SLOT_BYTES
+
+
 def _snapshot_offset(slot: int, area: int) -> int:
     return MIB + (2 * slot + area) * SNAPSHOT_BYTES
 
@@ -136,7 +140,8 @@ class QuorumDisk:
             writer.close()
 
     def read(self) -> WitnessContents:
-        with DeviceReader(self.location) as device:
+        slots = map(_slots_extent, range(0, min(self.slots_taken + 1, SLOTS), _SLOTS_PER_READ))
+        with DeviceReader(self.location, [(0, BLOCK), *slots]) as device:
             status = os.stat(self.location)
             if self._opened_inode != (status.st_dev, status.st_ino):
                 self.close()
@@ -189,7 +194,7 @@ class QuorumDisk:
     def _taken_slots(device: DeviceReader) -> Iterator[bytes]:
         """Yield the bytes of each claimed slot of the quorum disk, up to the first free slot."""
         for first in range(0, SLOTS, _SLOTS_PER_READ):
-            raw = device.read(_slot_offset(first), _SLOTS_PER_READ * SLOT_BYTES)
+            raw = device.read(*_slots_extent(first))
             for at in range(0, len(raw), SLOT_BYTES):
                 if raw[at + _TAKEN_FLAG_AT : at + SLOT_BYTES] == 3 * _ZERO_BLOCK:
                     return

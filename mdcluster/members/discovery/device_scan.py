@@ -28,6 +28,7 @@ from mdcluster.members.discovery.signatures import (
 )
 from mdcluster.members.errors import MembersError
 from mdcluster.members.nonce_format import (
+    NONCE_READ,
     Nonce,
     changed_since_nonce,
     read_nonce,
@@ -37,7 +38,7 @@ from mdcluster.members.verification import is_delayed_release
 from mdcluster.metadata import errors
 from mdcluster.metadata.cluster_area import AreaHeader, may_belong_to_member
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.scan import MAX_DEVICES, read_header_copies, read_open_member
+from mdcluster.metadata.scan import MAX_DEVICES, MEMBER_READS, read_header_copies, read_open_member
 from mdcluster.metadata.superblock import Superblock
 
 _GLOB_CHARACTERS = re.compile(r"[*?\[]")
@@ -183,7 +184,7 @@ def scan_device(path: str, *, probe: bool = True) -> DeviceScan:
     """Scan a device, reporting errors in `problem`. `probe` adds a slow search for file systems."""
     try:
         identity = identity_of(path)
-        with DeviceReader(path) as device:
+        with DeviceReader(path, (*MEMBER_READS, NONCE_READ)) as device:
             scanned_device = read_open_member(device, with_rings=False)
             md_problem = (
                 ""

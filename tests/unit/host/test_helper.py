@@ -18,10 +18,15 @@ import pytest
 from mdcluster.host import disk_io, earlier_writes, syscalls
 from mdcluster.host import helper as helper_module
 from mdcluster.members.discovery import signatures
+from mdcluster.members.discovery.device_scan import scan_device
 from mdcluster.members.disks.earlier import UNKNOWN_ARRAY, EarlierArrayWrites
+from mdcluster.members.foreign_writes import read_superblock_and_headers
+from mdcluster.members.ownership import OwnerCheck
+from mdcluster.members.verification import verify_member
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import DeviceError
 from tests.unit.limits import LIMIT_S
+from tests.unit.metadata.images import write_images
 
 
 @pytest.fixture
@@ -177,3 +182,61 @@ def test_a_stopping_daemon_does_not_wait_for_a_helper_that_cannot_die(helper, mo
 def test_the_lock_files_offsets_are_the_same_in_every_release():
     subjects = [earlier_writes.ANY_DISK, earlier_writes.device_subject(os.makedev(8, 16))]
     assert earlier_writes.offsets_of(subjects) == [1647720935, 885062975]
+
+
+@pytest.fixture
+def calls(helper, monkeypatch):
+    """The names of the calls that the helper has got."""
+    names, call = [], helper.call
+    monkeypatch.setattr(helper, "call", lambda name, *more: names.append(name) or call(name, *more))
+    return names
+
+
+def test_expected_reads_take_one_call(calls, tmp_path):
+    (disk := tmp_path / "disk").write_bytes(data := os.urandom(1 << 16))
+    extents = [(4096, 4096), (16_384, 8192), (4096, 4096)]
+    with DeviceReader(str(disk), extents) as reader:
+        assert [reader.read(*one) for one in extents] == [data[a : a + n] for a, n in extents]
+        assert (reader.size_bytes, reader.block_bytes) == (len(data), 512)
+    assert calls == ["read_disk"]
+
+
+def test_no_read_is_older_than_the_one_before_it(helper, tmp_path):
+    (disk := tmp_path / "disk").write_bytes(bytes(1 << 16))
+    with DeviceReader(str(disk), [(0, 4096), (4096, 4096)]) as reader:
+        disk.write_bytes(b"n" * (1 << 16))
+        assert reader.read(0, 4096) == bytes(4096)
+        assert {reader.read(at, 4096) for at in (8192, 4096, 0)} == {b"n" * 4096}
+
+
+def test_a_reader_never_mixes_two_disks(helper, tmp_path):
+    for name in ("disk", "other"):
+        (tmp_path / name).write_bytes(bytes(1 << 16))
+    with DeviceReader(str(tmp_path / "disk"), [(0, 4096)]) as reader:
+        (tmp_path / "other").replace(tmp_path / "disk")
+        for _ in range(2):
+            with pytest.raises(DeviceError, match="another device has its name"):
+                reader.read(4096, 4096)
+
+
+def test_an_expected_read_that_fails_raises_in_its_turn(helper, tmp_path, monkeypatch):
+    (disk := tmp_path / "disk").write_bytes(bytes(1 << 16))
+    facts, _ = disk_io.read_disk(str(disk), os.O_RDONLY, [])
+    monkeypatch.setattr(disk_io, "read_disk", lambda *_: (facts, [b"1" * 4096, errno.EIO]))
+    with DeviceReader(str(disk), [(0, 4096), (4096, 4096), (8192, 4096)]) as reader:
+        assert reader.read(0, 4096) == b"1" * 4096
+        with pytest.raises(DeviceError, match=os.strerror(errno.EIO)):
+            reader.read(4096, 4096)
+        assert reader.read(8192, 4096) == bytes(4096)
+
+
+def test_a_members_metadata_is_read_in_one_call(calls, tmp_path):
+    path = write_images(tmp_path).paths[0]
+    calls.clear()
+    seen = scan_device(path, probe=False)
+    assert verify_member(path, seen.header.array_uuid, seen.header.device_uuid).is_cluster_member
+    assert all(read_superblock_and_headers(path))
+    owner = OwnerCheck()
+    owner.cluster_uuid = lambda: str(seen.header.cluster_uuid)
+    owner.check(path)
+    assert calls == 4 * ["read_disk"]

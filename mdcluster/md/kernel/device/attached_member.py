@@ -142,18 +142,8 @@ def flush_disk(
 ) -> str | None:
     """Return why the flush failed, or None. If `only_errnos` is given, other errors are ignored."""
     try:
-        fd = disk_io.open_disk(path, os.O_RDONLY)
+        code = disk_io.flush_disk(path, os.makedev(*number))
     except OSError:
         return None  # `ArrayWatcher` reports a device that has vanished.
-    try:
-        if os.fstat(fd).st_rdev == os.makedev(*number):  # The path may name another disk by now.
-            disk_io.fsync(fd)
-    except OSError as error:
-        return (
-            f"flush: {error.strerror}"
-            if only_errnos is None or error.errno in only_errnos
-            else None
-        )
-    finally:
-        disk_io.close(fd)
-    return None
+    is_failure = code and (only_errnos is None or code in only_errnos)
+    return f"flush: {os.strerror(code)}" if is_failure else None

@@ -378,7 +378,8 @@ class GateDevice:
         the cache mode that its disk had when the table was loaded. A guard may have been reset
         while its disk was write-protected and showed no cache. It then drops the writes' FUA."""
         layers = _major_minor(self.major_minor), self.guard.path
-        if "write through" not in (write_cache_mode(_sysfs_dir(one)) for one in layers if one):
+        modes = (read_attribute(_sysfs_dir(one), "queue/write_cache") for one in layers if one)
+        if "write through" not in modes:
             return False
         return write_cache_mode(_sysfs_dir(_major_minor(self.disk_major_minor))) == "write back"
 
@@ -478,4 +479,4 @@ def _major_minor(number: tuple[int, int]) -> str:
 
 
 def _sysfs_dir(number: str) -> Path:
-    return SYS / "dev/block" / number
+    return Path(f"{SYS}/dev/block/{number}")

@@ -97,8 +97,9 @@ class LocalBitmapSlot:
             raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
 
     def _read_own(self, path: str) -> bytes:
-        with DeviceReader(path) as reader:
-            return reader.read(self.offset_sectors * SECTOR, self._size_bytes)
+        slot = self.offset_sectors * SECTOR, self._size_bytes
+        with DeviceReader(path, [slot]) as reader:
+            return reader.read(*slot)
 
     def _write_own(self, path: str, data: bytes) -> None:
         """A node may write its own bitmap slot without passing the write gate."""
@@ -260,11 +261,10 @@ class LocalBitmapSlot:
 
     def _read_bits(self, path: str, offset_sectors: int) -> bytes | None:
         """Return None for a bad sector. Raise MetadataError if the superblock is unreadable too."""
-        with DeviceReader(path) as reader:
+        slot = offset_sectors * SECTOR, self._size_bytes
+        with DeviceReader(path, [slot]) as reader:
             try:
-                return bitmap_slot.strip_header(
-                    reader.read(offset_sectors * SECTOR, self._size_bytes)
-                )
+                return bitmap_slot.strip_header(reader.read(*slot))
             except DeviceError:
                 reader.read(SUPER_OFFSET_BYTES, BLOCK)
                 return None

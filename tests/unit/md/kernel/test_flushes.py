@@ -52,7 +52,7 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
     try:
         async with asyncio.timeout(LIMIT_S):
             while flushed.count("bad") < 3 or len(set(flushed)) < 4:
-                assert await reports.get() == ("r", "bad", "flush: I/O error")
+                assert await reports.get() == ("r", "bad", f"flush: {os.strerror(errno.EIO)}")
                 members["bad"].dir.sectors_written += 8
                 (members["bad"].dir.block_dir / "stat").write_text(
                     str(members["bad"].dir.sectors_written)

@@ -84,7 +84,7 @@ READ_ONLY_SYSCALLS = {
     "preadv2",
     "close",
 }
-"""The system calls allowed on a member. The only allowed ioctl is BLKGETSIZE64."""
+"""The system calls allowed on a member. The allowed ioctls ask for its sizes."""
 
 
 @pytest.mark.skipif(STRACE is None, reason="strace is not installed here")
@@ -121,7 +121,7 @@ def test_no_system_call_could_write_to_a_member(
             flags = set(line.split(", ")[2].split(")")[0].split("|"))
             assert flags <= {"O_RDONLY", "O_NONBLOCK", "O_CLOEXEC", "O_DIRECT"}, line
         if name == "ioctl":
-            assert "BLKGETSIZE64" in line, line
+            assert "BLKGETSIZE64" in line or "BLKSSZGET" in line, line
     after = [
         (Path(path).stat().st_mtime_ns, Path(path).read_bytes()) for path in healthy_array.paths
     ]
