@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
@@ -12,7 +12,6 @@ from mdcluster.config.settings import Settings
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.daemon.tuning.command_timeouts import lower_command_timeouts
 from mdcluster.errors import MdclusterError
-from mdcluster.host.blockdev import read_attribute, sysfs_dir
 from mdcluster.md.kernel.linux import dm
 from mdcluster.md.kernel.linux.queueing import limit_queueing
 from mdcluster.members.discovery.registry import DeviceRegistry
@@ -43,8 +42,7 @@ async def failing_fast(
 
     def limit(paths: list[str]) -> None:
         lower_command_timeouts(paths, settings.timing)
-        own = {read_attribute(device, "dev") for device in map(sysfs_dir, paths) if device}
-        limit_queueing(settings.paths.run_dir / "queueing", own)
+        limit_queueing(settings.paths.run_dir / "queueing", {*_device_numbers(paths)})
 
     async def update(paths: list[str]) -> None:
         nonlocal last_error
@@ -68,6 +66,13 @@ async def failing_fast(
     finally:
         task.cancel()
         await update([])
+
+
+def _device_numbers(paths: Iterable[str]) -> Iterator[str]:
+    for path in paths:
+        with suppress(OSError):
+            if number := os.stat(path).st_rdev:
+                yield f"{os.major(number)}:{os.minor(number)}"
 
 
 @asynccontextmanager

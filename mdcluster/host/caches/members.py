@@ -8,6 +8,7 @@ and skip the path. So neither a start nor a gate waits long for a cache, and no 
 
 import asyncio
 import logging
+from collections.abc import Collection
 from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
@@ -35,13 +36,18 @@ def disks_of(path: str) -> list[Path]:
 
 
 async def switch_off(path: str, workers: Workers, wait_ms: int, *, trial: bool = False) -> Caches:
+    return await switch_disks_off(disks_of(path), workers, wait_ms, trial=trial)
+
+
+async def switch_disks_off(
+    below: Collection[Path], workers: Workers, wait_ms: int, *, trial: bool = False
+) -> Caches:
     async def switch(disk: Path) -> CacheState:
         try:
             return await workers.run(str(disk), wait_ms, partial(_switch, disk, trial=trial))
         except IoTimeoutError:
             return CacheState.NO_ANSWER
 
-    below = disks_of(path)
     return dict(zip(below, await asyncio.gather(*map(switch, below)), strict=True))
 
 
