@@ -35,6 +35,7 @@ def test_uninstall_keeps_configuration_and_state(tmp_path: Path) -> None:
     make("install-host", f"DESTDIR={tmp_path}")
     assert {
         "etc/systemd/system/mdclusterd.service",
+        "etc/udev/rules.d/09-mdcluster-gates.rules",
         "etc/udev/rules.d/63-mdcluster.rules",
         "etc/udev/rules.d/63-mdcluster-guests.rules",
         "etc/libvirt/hooks/qemu.d/mdcluster",
