@@ -248,7 +248,7 @@ class Reconciler:
         self._propose_sync(state)
 
     def _propose_sync(self, state: ArrayState) -> None:
-        if self._yields_to_starts(state):
+        if self.yields_to_starts(state):
             return
         kind, runs_here = needs_sync(state), self._replica.runs(state)
         enabled = state.name not in self._env.config.limits.skip_crash_repair
@@ -276,11 +276,13 @@ class Reconciler:
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)
 
-    def _yields_to_starts(self, state: ArrayState) -> bool:
+    def yields_to_starts(self, state: ArrayState) -> bool:
         """Return whether a new sync must wait, since it would take the CPU from this node's starts.
         An array does not wait if it lacks a copy, or if hosts may read old data from one."""
-        is_urgent = state.degraded or state.suspect_ranges
-        return not (state.sync or is_urgent) and self._commits.starts.is_busy(self._env.me)
+        if state.sync or state.degraded or state.suspect_ranges:
+            return False
+        has_services_to_start = self._failovers is not None and self._failovers.is_starting_several
+        return has_services_to_start or self._commits.starts.is_busy(self._env.me)
 
     def _awaits_takeover(self, state: ArrayState) -> bool:
         """Return whether the array's next owner will soon sync it. A start on the writer in the

@@ -142,11 +142,16 @@ class WriterWaits:
             yield Wait(state.uuid, WaitCause.NOT_RUNNING, text, (), ends)
 
     def _pending_sync_waits(self, state: ArrayState) -> Iterator[Wait]:
-        """Yield a wait for a due sync that the writer cannot run, as the array is stopped here."""
-        if state.is_started_on(self._env.me.node) or not (kind := due_sync(state)):
+        """Yield a wait for a due sync that the writer has put off, or cannot run."""
+        if not (kind := due_sync(state)):
             return
         sync = sync_label(kind)
-        if names := tuple(
+        if state.is_started_on(self._env.me.node):
+            if self._reconciler.yields_to_starts(state):
+                text = f"a {sync} is queued: {self._env.name} is starting arrays or failovers"
+                ends = "those have started, or after a few minutes"
+                yield Wait(state.uuid, WaitCause.SYNC, text, (self._env.name,), ends)
+        elif names := tuple(
             sorted(self._env.name_of(incarnation.node) for incarnation in state.running)
         ):
             text = f"a {sync} is queued: the writer {self._env.name} does not run this array"
