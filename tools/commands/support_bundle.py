@@ -6,7 +6,9 @@ import re
 import tarfile
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from mdcluster.control.checkup import Diagnostics
@@ -27,6 +29,7 @@ FILES_PER_NODE = (
     *("host.txt", "clusterips", "settings.txt", "cluster.json", "arrays.jsonl", "history.jsonl"),
     *("daemon.log", "kernel.log", "disks.txt"),
 )
+_PARALLEL_NODES = 8
 
 
 def run(command: Command, client: Client, output: Output) -> int:
@@ -63,18 +66,29 @@ def _collect_files(
         )
         yield from _local_files(_folder_name(host))
         return
-    for node in nodes:
-        output.info(f"collecting from {node.name}")
-        folder = _folder_name(node.name)
-        try:
-            for name in FILES_PER_NODE:
-                found = client.query(
-                    Verb.DIAGNOSTICS, DiagnosticsArgs(node.name, name), Diagnostics
-                )
-                yield f"{folder}/{name}", "".join(f"{line}\n" for line in found.lines)
-        except RefusedError as error:
-            missing[node.name] = str(error)
+    names = [node.name for node in nodes]
+    with ThreadPoolExecutor(_PARALLEL_NODES) as pool:
+        results = pool.map(partial(_files_of, client.path), names)
+        for name in names:
+            output.info(f"collecting from {name}")
+            files, refusal = next(results)
+            yield from files.items()
+            if refusal:
+                missing[name] = str(refusal)
     yield "doctor.txt", doctor.diagnosis_text(doctor.diagnose(client))
+
+
+def _files_of(socket: str, node: str) -> tuple[dict[str, str], RefusedError | None]:
+    """Return the node's files by their paths in the archive, and why the others are missing."""
+    files: dict[str, str] = {}
+    with Client(socket) as client:
+        for name in FILES_PER_NODE:
+            try:
+                found = client.query(Verb.DIAGNOSTICS, DiagnosticsArgs(node, name), Diagnostics)
+            except RefusedError as error:
+                return files, error
+            files[f"{_folder_name(node)}/{name}"] = "".join(f"{line}\n" for line in found.lines)
+    return files, None
 
 
 def _folder_name(node: str) -> str:
