@@ -263,7 +263,7 @@ class Frontend:
 
 async def _renew_facts(forecast: ForecastMonitor) -> list[Finding]:
     """The doctor also reports health, which must not show a defect that has been cured."""
-    await forecast.exchange.renew_own(_FACTS_WAIT_S)
+    await forecast.exchange.renew_after_checkup(_FACTS_WAIT_S)
     return []
 
 

@@ -7,6 +7,7 @@ parts of the daemon have observed.
 import asyncio
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 
 from mdcluster.config.settings import Settings
 from mdcluster.core.events import NodeSpec
@@ -15,7 +16,7 @@ from mdcluster.core.model.failover import Unfitness
 from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.model.waits import WaitCause
-from mdcluster.core.rules.failover.lifecycle import clipped
+from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
 from mdcluster.core.rules.forecast.facts import (
     FenceDefect,
     FenceMethod,
@@ -75,10 +76,14 @@ class FactFinder:
         self._differences = PeriodicCheck(
             self._owned_services, lambda _: agent_link.differences(), lambda _: SHORT_PERIOD_MS
         )
-        own = self._members, self._manual_members, self._methods, self._starts
-        self._checks = *own, self._differences, *self._host.checks
+        self._host_checks = self._methods, self._differences, *self._host.checks
+        self._checks = self._members, self._manual_members, self._starts, *self._host_checks
 
     def start_due_checks(self) -> None:
+        # A run that has reused libvirt's approvals must not postpone the next question to libvirt.
+        if self._link.guest_checks.has_approvals_older_than(PERIOD_MAX_MS):
+            self._link.guest_checks.forget_approvals()
+            self._starts.start()
         for check in self._checks:
             check.start_if_due()
 
@@ -87,11 +92,34 @@ class FactFinder:
             check.close()
 
     async def renew(self, wait_s: float) -> None:
+        self._link.guest_checks.forget_approvals()
         self._member_check.forget_proofs(self._moving_arrays())
-        runs = [check.start() for check in self._checks]
-        runs.append(power := asyncio.create_task(self._await_power_states()))
+        await self._await_checks([check.start() for check in self._checks], wait_s)
+
+    async def renew_after_checkup(self, wait_s: float) -> None:
+        if not self._link.guest_checks.has_passed_checkup:
+            await self.renew(wait_s)
+            return
+        self._member_check.forget_proofs(self._moving_arrays())
+        runs = [check.start() for check in self._checks if check is not self._starts]
+        runs.append(self._starts.start_part(self._link.service_problems))
+        await self._await_checks(runs, wait_s)
+
+    async def renew_some(self, wait_s: float, key: ArrayId | None) -> None:
+        runs = [check.start() for check in self._host_checks]
+        if key is None:
+            runs.append(self._manual_members.start())
+        elif failover := failover_of(self._node.stable_state.cluster, key):
+            self._member_check.forget_proofs(failover.arrays)
+            states = [state for state in self._arrays() if state.uuid in failover.arrays]
+            runs.append(self._members.start_part(partial(self._member_check.defects, states, ())))
+            runs.append(self._starts.start_part(partial(self._link.service_problems, key)))
+        await self._await_checks(runs, wait_s)
+
+    async def _await_checks(self, runs: list[asyncio.Task[None]], wait_s: float) -> None:
+        power = asyncio.create_task(self._await_power_states())
         try:
-            await asyncio.wait(runs, timeout=wait_s)
+            await asyncio.wait([*runs, power], timeout=wait_s)
         finally:
             power.cancel()
 

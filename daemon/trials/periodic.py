@@ -4,6 +4,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 from mdcluster.scheduling.clock import boottime_ms
@@ -34,6 +35,7 @@ class PeriodicCheck[Input, Result]:
         self._due_ms = 0
         self._running: asyncio.Task[None] | None = None
         self._queued: asyncio.Task[None] | None = None
+        self._parts: set[asyncio.Task[None]] = set()
 
     def start_if_due(self) -> None:
         is_idle = not (self._running or self._queued)
@@ -46,9 +48,27 @@ class PeriodicCheck[Input, Result]:
         self._queued = self._queued or asyncio.create_task(self._run())
         return self._queued
 
+    def start_part(self, part: Callable[[], Awaitable[Result]]) -> asyncio.Task[None]:
+        """Run a part of a check whose result lists defects, and return its task.
+
+        The whole check runs instead if a defect is known, and afterwards if the part finds one. So
+        a result never has to be merged from several runs.
+        """
+        if self.result is None or self.result:
+            return self.start()
+        self._parts.add(task := asyncio.create_task(self._run_part(part)))
+        task.add_done_callback(self._parts.discard)
+        return task
+
     def close(self) -> None:
-        for task in filter(None, (self._running, self._queued)):
+        for task in filter(None, (self._running, self._queued, *self._parts)):
             task.cancel()
+
+    async def _run_part(self, part: Callable[[], Awaitable[Result]]) -> None:
+        with suppress(Exception):  # The whole check would meet the same error, and logs it.
+            if not (await part() or self.result):
+                return
+        await asyncio.wait([self.start()])
 
     async def _run(self) -> None:
         if self._running:

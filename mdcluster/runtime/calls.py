@@ -45,6 +45,11 @@ class ShutdownState(NamedTuple):
     has_services: bool
 
 
+class PartialRenewal(NamedTuple):
+    wait_s: int
+    failover: ArrayId | None  # None stands for the arrays without a failover.
+
+
 class WriteRequest(NamedTuple):
     array: ArrayId
     token: str  # It names the changes, which stay with the caller.
@@ -136,6 +141,10 @@ MAY_ASSEMBLE: Final = RemoteCall("may_assemble", _WORD, FLAG)
 
 FORECAST_FACTS: Final = RemoteCall("forecast_facts", _NUMBER, optional(record(NodeFacts)))
 """The node's facts. Unless the argument is 0, it repeats its checks for up to so many seconds."""
+FORECAST_SOME_FACTS: Final = RemoteCall(
+    "forecast_some_facts", _as_json(PartialRenewal), optional(record(NodeFacts))
+)
+"""The node's facts, after it has repeated the checks of its host and of some of the arrays."""
 FORECAST_FACTS_CHANGED: Final = RemoteCall("forecast_facts_changed", _NONE, NOTHING)
 FORECAST_DISK: Final = RemoteCall("forecast_disk", _WORD, FLAG)
 """Whether the node can read the disk at this path."""

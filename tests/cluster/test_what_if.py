@@ -31,6 +31,13 @@ def test_a_standby_reports_each_hidden_defect_and_a_move_heeds_it(tmp_path):
         assert "moves to b in" in cluster.start_failover("--candidates=a,b")
         assert verdict_and_reason() == ("moves", "")
         assert cluster.what_if("/dev/md/r")["columns"] == [["r"]]
+        for mode, is_named in ((0o644, True), (0o755, False)):
+            (tmp_path / "service-b").chmod(mode)
+            assert ("is not an executable file" in str(cluster.what_if("r")["notes"])) == is_named
+        cluster.lun("b", "x").unlink()
+        assert "b cannot read" in str(cluster.what_if("r")["notes"])
+        cluster.map("x", "b")
+        assert verdict_and_reason() == ("moves", "")
 
         shutil.copy(tmp_path / "x", tmp_path / "snapshot")
         cluster.map("snapshot", "b")

@@ -7,8 +7,10 @@ a draft, and sends only its token, with which the other node fetches the draft.
 import asyncio
 import secrets
 import shlex
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from functools import partial
 from subprocess import CompletedProcess
 from typing import Final
@@ -50,11 +52,24 @@ from mdcluster.runtime.calls import (
     GUESTS_SAFEGUARDS,
 )
 from mdcluster.runtime.remote import RemoteCalls
+from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.scheduling.workers import Workers
 
 STEP_S: Final = 60.0
 FILES_DEADLINE_MS: Final = 30_000
 _VIRSH_DEADLINE_MS: Final = 3 * QUERY_TIMEOUT_MS
+_POLL_GAP_MS: Final = 500
+_Approvals = dict[tuple[str, frozenset[str]], int]
+"""When libvirt was asked and had no objection, by the virsh program and the guests' definitions."""
+
+
+@dataclass
+class _Polls:
+    """A holder's latest check of one failover for the other candidates."""
+
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    began_ms: int = 0
+    problems: list[str] = field(default_factory=list)
 
 
 class Inspector:
@@ -71,6 +86,10 @@ class Inspector:
         self._settings, self._spec_of = settings, spec_of
         self._workers, self._validator = Workers(), Validator()
         self._drafts: dict[str, Draft] = {}
+        self._polls = defaultdict[ArrayId, _Polls](_Polls)
+        self._approvals: _Approvals = {}
+        # The last `findings` had no blocker. Its checks include those of `start_problems`.
+        self.has_passed_checkup = False
         calls.serve(GUESTS_PREPARE, self._on_prepare)
         calls.serve(GUESTS_DRAFT, self._on_draft)
         calls.serve(GUESTS_NEW, self._on_new)
@@ -92,12 +111,23 @@ class Inspector:
     def _own(self, failover: Failover) -> tuple[str, ...]:
         return places.guests_on(failover, self._node.env.me.node)
 
+    def forget_approvals(self) -> None:
+        """Make the next `start_problems` ask libvirt. A check under way keeps the old dict."""
+        self._approvals = {}
+
+    def has_approvals_older_than(self, age_ms: int) -> bool:
+        return any(boottime_ms() - asked_ms >= age_ms for asked_ms in self._approvals.values())
+
     async def start_problems(self) -> tuple[Unfitness, ...]:
         """Return, for each failover of which this host could take over guests, the first problem
-        that would keep one from starting here properly, if there is any."""
-        pools = self._pools
+        that would keep one from starting here properly, if there is any.
+
+        libvirt is not asked again about definitions that it has approved. Its answer does not
+        depend on where the guests run, and every candidate calls this whenever one has moved.
+        """
+        pools, approvals = self._pools, self._approvals
         failovers = [x for x in pools.failovers() if places.is_spread(x) or not pools.owns(x)]
-        checked = (self._group_problems(one, without=self._own(one)) for one in failovers)
+        checked = (self._group_problems(one, approvals, self._own(one)) for one in failovers)
         found = zip(failovers, await asyncio.gather(*checked), strict=True)
         fatal = (
             (failover, [x.text for x in some if isinstance(x, Blocker)]) for failover, some in found
@@ -107,10 +137,12 @@ class Inspector:
         )
 
     async def findings(self) -> list[Finding]:
+        found = [(one, await self._group_problems(one, {})) for one in self._pools.failovers()]
+        self.has_passed_checkup = not any(isinstance(x, Blocker) for _, some in found for x in some)
         texts = [
             f"the failover of {self._spec_of(failover.config.services).name}: {text}"
-            for failover in self._pools.failovers()
-            for text in _texts(await self._group_problems(failover))
+            for failover, problems in found
+            for text in _texts(problems)
         ]
         if self._pools.failovers():
             with suppress(MdclusterError):  # The other checks report files that cannot be read.
@@ -130,13 +162,14 @@ class Inspector:
             return [f"cannot read {error.filename}: {error.strerror}"]
 
     async def _group_problems(
-        self, failover: Failover, without: Collection[str] = ()
+        self, failover: Failover, approvals: _Approvals, without: Collection[str] = ()
     ) -> list[Problem]:
         services, host = failover.config.services, self._host_of(failover)
         domains = [one for one in self._stored(failover.key) if one.name not in without]
         off = guests_off(failover)
         # The forecast compares the memory of guests that have places with that of all survivors.
-        check = partial(self._problems, services, host=host, takes_all=failover.places is None)
+        takes_all = failover.places is None
+        check = partial(self._problems, services, approvals, host=host, takes_all=takes_all)
         try:
             found = await check([x for x in domains if x.name not in off])
             # A guest that is off, such as a template, keeps no takeover from working.
@@ -147,8 +180,26 @@ class Inspector:
         found += map(Hazard, self._pools.hazards(failover))
         return [*map(Blocker, self._pools.problems(failover)), *found]
 
-    async def _on_problems(self, _: NodeId, key: str) -> list[str]:
-        """Return the obstacles to a takeover that only this holder of the failover can see."""
+    async def _on_problems(self, caller: NodeId, key: str) -> list[str]:
+        """Return the obstacles to a takeover that only this holder of the failover can see.
+
+        Every candidate polls this. The callers that have to wait share the next check, so the work
+        does not grow with their number, and yet no answer is older than its question.
+        """
+        failover = failover_of(self._node.stable_state.cluster, key)
+        if caller == self._node.env.me.node or failover is None:
+            return await self._holders_problems(key)
+        polls, asked_ms = self._polls[failover.key], boottime_ms()
+        with suppress(TimeoutError):  # Calls must not pile up behind a check that hangs.
+            async with asyncio.timeout(CALL_S), polls.turn:
+                if polls.began_ms <= asked_ms:
+                    await asyncio.sleep((polls.began_ms + _POLL_GAP_MS - boottime_ms()) / 1000)
+                    began_ms = boottime_ms()
+                    polls.problems, polls.began_ms = await self._holders_problems(key), began_ms
+                return polls.problems
+        raise GuestError("the check of its guests does not end")
+
+    async def _holders_problems(self, key: str) -> list[str]:
         failover = failover_of(self._node.stable_state.cluster, key)
         if not (failover and self._pools.holds(failover)):
             return []
@@ -192,7 +243,13 @@ class Inspector:
         return [one.domain for one in self._pools.definitions(key) if not one.is_stub]
 
     async def _problems(
-        self, services: Services, domains: list[Domain], host: str, *, takes_all: bool
+        self,
+        services: Services,
+        approvals: _Approvals,
+        domains: list[Domain],
+        host: str,
+        *,
+        takes_all: bool,
     ) -> list[Problem]:
         """`takes_all` says that this host alone must have the memory for the guests of `host`."""
         key, spec, files = services.volumes[0].array, self._spec_of(services), self._files
@@ -212,15 +269,24 @@ class Inspector:
                     yield from checks.storage_problems(live or domain, spec, files, names)
 
         found = await self._in_thread(key, lambda: [*of_files()])
-        virsh = Virsh(partial(self._run, key), self._settings().failover.virsh_program or "")
-        found += [
-            Blocker(x) async for x in checks.libvirt_problems(virsh, domains, self._validator)
-        ]
+        found += await self._libvirt_problems(key, domains, approvals)
         # The writer does not count huge pages, so it may send all guests that use them to one host.
         wanted = [x for x in self._with_neighbours(key, domains, host) if takes_all or x.huge_kib]
         if lack := await self._in_thread(key, partial(memory.shortfall, files, wanted)):
             cure = "add memory, or make guests smaller"
             found.append(Blocker(f"the guests would not fit: {lack}; {cure}"))
+        return found
+
+    async def _libvirt_problems(
+        self, key: ArrayId, domains: list[Domain], approvals: _Approvals
+    ) -> list[Blocker]:
+        virsh = Virsh(partial(self._run, key), self._settings().failover.virsh_program or "")
+        question, asked_ms = (virsh.program, frozenset(x.xml for x in domains)), boottime_ms()
+        if question in approvals:
+            return []
+        found = [Blocker(x) async for x in checks.libvirt_problems(virsh, domains, self._validator)]
+        if not found:
+            approvals[question] = asked_ms
         return found
 
     def namesakes(
@@ -362,7 +428,7 @@ class Inspector:
         has_places = self._node.stable_state.cluster.supports(Feature.GUEST_AREA)
         may_spread = has_places and not places.obstacle(draft.services)
         takes_all = not may_spread or len(draft.candidates) <= 2
-        found = await self._problems(draft.services, newest, draft.source, takes_all=takes_all)
+        found = await self._problems(draft.services, {}, newest, draft.source, takes_all=takes_all)
         return [*_texts(found), *await self._shutdown_problems()]
 
 

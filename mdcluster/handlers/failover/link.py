@@ -444,8 +444,13 @@ class AgentLink:
     async def start_problems(self) -> tuple[model.Unfitness, ...]:
         """Return the problems that would make a start on this host fail, for each failover that may
         come here. The agent's check and the guests' check each give at most one for a failover."""
+        found = await asyncio.gather(self.service_problems(), self.guest_checks.start_problems())
+        return tuple(one for some in found for one in some)
+
+    async def service_problems(self, only: ArrayId | None = None) -> tuple[model.Unfitness, ...]:
+        """Return the agent's part of `start_problems`, for all failovers or for `only` one."""
         failovers = self._node.stable_state.cluster.failovers
-        keys = {self._name_of(failover.key): failover.key for failover in failovers}
+        keys = {self._name_of(x.key): x.key for x in failovers if only in (None, x.key)}
 
         async def check(spec: Spec) -> Iterable[model.Unfitness]:
             try:
@@ -457,8 +462,7 @@ class AgentLink:
                 texts = [str(error)]
             return [model.Unfitness(keys[spec.name], clipped(text)) for text in texts[:1]]
 
-        of_guests = self.guest_checks.start_problems()
-        found = await asyncio.gather(*map(check, self._candidacies()), of_guests)
+        found = await asyncio.gather(*(check(x) for x in self._candidacies() if x.name in keys))
         return tuple(one for some in found for one in some)
 
     async def _on_check(self, _: NodeId, services: model.Services) -> list[str]:

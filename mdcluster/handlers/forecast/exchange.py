@@ -6,21 +6,27 @@ the results of this node's own checks, for ties and placements.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 
 from mdcluster.core.events import SelfChecked
 from mdcluster.core.model.checks import Checks
-from mdcluster.core.model.ids import Incarnation, NodeId
+from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.rules.forecast.conditions import checks_of
 from mdcluster.core.rules.forecast.facts import FACTS_EXPIRE_MS, NodeFacts, Situation
 from mdcluster.core.rules.forecast.programs import with_missing_programs
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError
-from mdcluster.runtime.calls import FORECAST_FACTS, FORECAST_FACTS_CHANGED
+from mdcluster.runtime.calls import (
+    FORECAST_FACTS,
+    FORECAST_FACTS_CHANGED,
+    FORECAST_SOME_FACTS,
+    PartialRenewal,
+)
 from mdcluster.runtime.loop import Runtime
+from mdcluster.runtime.remote import RemoteCall
 from mdcluster.scheduling.clock import boottime_ms
 from mdcluster.status.views import array_states
 
@@ -44,6 +50,13 @@ class FactSource(Protocol):
         """Repeat this node's self-checks, and wait at most `wait_s` seconds for their results. They
         look for defects that would show in a failure, such as a broken fencing method."""
 
+    async def renew_after_checkup(self, wait_s: float) -> None:
+        """Like `renew`, without the checks that this node has just passed for `mdcadm --doctor`."""
+
+    async def renew_some(self, wait_s: float, key: ArrayId | None) -> None:
+        """Like `renew`, but apart from the host, check only the failover `key`, which must have no
+        guests. With None, check only the arrays without a failover."""
+
     async def after_reload(self, situation: Situation) -> Situation:
         """Return the situation as it would be after a reload of this node's configuration files.
 
@@ -65,6 +78,7 @@ class FactExchange:
         self._checks = Checks()
         self._short_ticks = 0
         runtime.remote_calls.serve(FORECAST_FACTS, self._on_fetch)
+        runtime.remote_calls.serve(FORECAST_SOME_FACTS, self._on_fetch_some)
         runtime.remote_calls.serve(FORECAST_FACTS_CHANGED, self._on_changed)
 
     def facts(self) -> dict[str, NodeFacts]:
@@ -118,16 +132,46 @@ class FactExchange:
             if voter.name not in view.cluster.drained
         }
 
-    async def renew_own(self, wait_s: float) -> None:
+    async def renew_after_checkup(self, wait_s: float) -> None:
         if self._is_checking:
-            await self.source.renew(wait_s)
+            await self.source.renew_after_checkup(wait_s)
             await self._announce()
 
     async def renew_all(self, wait_s: int) -> None:
         """Have all connected voters repeat their checks, and fetch their facts.
         A voter whose checks take longer than `wait_s` answers with its earlier results."""
-        own = [self.source.renew(wait_s)] if self._is_checking else []
-        await asyncio.gather(*own, *(self._fetch(node, wait_s) for node in self.other_voters()))
+        await self.renew((voter.name for voter in self._view().cluster.voters), wait_s)
+
+    async def renew(self, names: Iterable[str], wait_s: int) -> None:
+        """Like `renew_all`, for the voters with these names."""
+
+        async def renew(node: NodeId) -> None:
+            is_own = node == self._view().me.node
+            await (self.source.renew(wait_s) if is_own else self._fetch(node, wait_s))
+
+        await asyncio.gather(*map(renew, self._connected(names)))
+
+    async def renew_some(self, names: Iterable[str], wait_s: int, key: ArrayId | None) -> None:
+        """Like `renew`, with only the checks that `FactSource.renew_some` selects for `key`.
+        A voter that refuses this repeats all its checks."""
+
+        async def renew(node: NodeId) -> None:
+            if node == self._view().me.node:
+                await self.source.renew_some(wait_s, key)
+                return
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s + _CALL_TIMEOUT_S):
+                    request = PartialRenewal(wait_s, key)
+                    if not await self._copy(node, FORECAST_SOME_FACTS, request, wait_s):
+                        await self._fetch(node, wait_s)
+
+        await asyncio.gather(*map(renew, self._connected(names)))
+
+    def _connected(self, names: Iterable[str]) -> list[NodeId]:
+        view, wanted = self._view(), set(names)
+        present = {view.me.node, *self.other_voters()}
+        nodes = (voter.node for voter in view.cluster.voters if voter.name in wanted)
+        return [node for node in nodes if node and node in present]
 
     @property
     def _is_checking(self) -> bool:
@@ -163,14 +207,28 @@ class FactExchange:
             await calls.call_each(peers, FORECAST_FACTS_CHANGED, None, _CALL_TIMEOUT_S)
 
     async def _fetch(self, node: NodeId, wait_s: int = 0) -> None:
+        await self._copy(node, FORECAST_FACTS, wait_s, wait_s)
+
+    async def _copy[A](
+        self, node: NodeId, call: RemoteCall[A, NodeFacts | None], argument: A, wait_s: int
+    ) -> bool:
+        """Keep the facts with which the node answers, and return whether it has answered."""
         incarnation, calls = self._runtime.incarnations.get(node), self._runtime.remote_calls
-        with suppress(MdclusterError):
-            facts = await calls.call(node, FORECAST_FACTS, wait_s, wait_s + _CALL_TIMEOUT_S)
-            self._copies[node] = _FetchedFacts(facts, incarnation, boottime_ms())
+        try:
+            facts = await calls.call(node, call, argument, wait_s + _CALL_TIMEOUT_S)
+        except MdclusterError:
+            return False
+        self._copies[node] = _FetchedFacts(facts, incarnation, boottime_ms())
+        return True
 
     async def _on_fetch(self, _caller: NodeId, wait_s: int) -> NodeFacts | None:
         if self._is_checking and wait_s > 0:
             await self.source.renew(min(wait_s, _WAIT_MAX_S))
+        return self.source.facts()
+
+    async def _on_fetch_some(self, _caller: NodeId, request: PartialRenewal) -> NodeFacts | None:
+        if self._is_checking:
+            await self.source.renew_some(min(request.wait_s, _WAIT_MAX_S), request.failover)
         return self.source.facts()
 
     async def _on_changed(self, caller: NodeId, _argument: None) -> None:

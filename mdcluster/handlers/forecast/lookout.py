@@ -28,6 +28,7 @@ from mdcluster.core.rules.forecast.outcomes import (
     Verdict,
 )
 from mdcluster.errors import MdclusterError, RequestError
+from mdcluster.handlers.forecast import scopes
 from mdcluster.handlers.forecast.monitor import ForecastMonitor, compute, is_small
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.requests.change_request import ChangeRequest, Changes
@@ -118,11 +119,11 @@ class Lookout:
         if is_drain or isinstance(change, changes.MoveFailover):
             await self._await_writer()
         now = self.monitor.situation_for_review()
-        is_undrain = isinstance(change, changes.SetDrained) and not change.on
-        if now and (
-            is_drain
-            or is_undrain
-            or any(_leaving_failovers(now, situations.with_change(now, change)))
+        if now and isinstance(change, changes.SetDrained) and not change.on:
+            await self._renew_for_undrain(change.node, now)
+            await self._await_writer()
+        elif now and (
+            is_drain or any(_leaving_failovers(now, situations.with_change(now, change)))
         ):
             await self.monitor.exchange.renew_all(_RENEWAL_WAIT_S)
             await self._await_writer()
@@ -140,6 +141,15 @@ class Lookout:
             elif outcome.verdict is Verdict.UNKNOWN:
                 return found
         return [*found, *await self._worsenings(before, after, told)]
+
+    async def _renew_for_undrain(self, node: str, before: Situation) -> None:
+        """An undrain moves nothing, and one more sound candidate adds no risk. So the other voters
+        repeat their checks only if some node has a defect."""
+        if scopes.is_sound(before):
+            await self.monitor.exchange.renew([node], _RENEWAL_WAIT_S)
+            if (after := self.monitor.situation_for_review()) and scopes.is_sound(after):
+                return
+        await self.monitor.exchange.renew_all(_RENEWAL_WAIT_S)
 
     async def _await_writer(self) -> None:
         """Wait a few seconds at most until there is a writer.

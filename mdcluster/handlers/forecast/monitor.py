@@ -28,6 +28,7 @@ from mdcluster.core.rules.forecast.forecast import double_losses, forecast, loss
 from mdcluster.core.rules.forecast.outcomes import Loss, LossKind
 from mdcluster.core.timing import Timing
 from mdcluster.errors import RequestError
+from mdcluster.handlers.forecast import scopes
 from mdcluster.handlers.forecast.exchange import FactExchange
 from mdcluster.handlers.forecast.probation import Probation
 from mdcluster.handlers.node_access import NodeAccess
@@ -108,7 +109,7 @@ class ForecastMonitor:
 
     async def what_if(self, args: WhatIfArgs, sink: ReplySink) -> None:
         if sink.caller is not None:  # A read-only user must not cause I/O on all nodes.
-            await self.exchange.renew_all(_RENEWAL_WAIT_S)
+            await self._renew(args)
         await self._await_suspects()
         if (situation := self.situation()) is None:
             cause = "there is no forecast without a writer"
@@ -126,6 +127,28 @@ class ForecastMonitor:
         tabulate = partial(_table, situation, wanted, array, self.words(situation))
         data = await compute(situation, tabulate)
         sink.done("", data._replace(is_example=is_example))
+
+    async def _renew(self, args: WhatIfArgs) -> None:
+        """Have the voters repeat the checks on which the answer to `args` depends."""
+        before = self.situation()
+        if not (before and scopes.is_plain(before) and await self._renew_some(args, before)):
+            await self.exchange.renew_all(_RENEWAL_WAIT_S)
+
+    async def _renew_some(self, args: WhatIfArgs, before: Situation) -> bool:
+        """Repeat fewer than all checks of a plain cluster, and return whether that has sufficed."""
+        word = self._with_named_array(args, before).array
+        if word and (key := scopes.independent_failover(before, self._node.array(word).uuid)):
+            await self.exchange.renew_some(before.alive, _RENEWAL_WAIT_S, key)
+            after = self.situation()
+            return after is not None and after.alive == before.alive and scopes.is_plain(after)
+        if not (bystanders := await compute(before, partial(scopes.bystanders, before))):
+            return False
+        await asyncio.gather(
+            self.exchange.renew(before.alive - bystanders, _RENEWAL_WAIT_S),
+            self.exchange.renew_some(bystanders, _RENEWAL_WAIT_S, None),
+        )
+        after = self.situation()
+        return after is not None and _for_failovers(after) == _for_failovers(before)
 
     def _with_named_array(self, args: WhatIfArgs, situation: Situation) -> WhatIfArgs:
         """Return arguments that select an array if `args.name` names an array, but no node, site or
@@ -225,11 +248,21 @@ def _assess(situation: Situation, words: Words) -> tuple[risks.Risks | None, flo
 def _table(
     situation: Situation, wanted: list[Loss], array: ArrayState | None, words: Words
 ) -> WhatIfData:
+    if array:
+        failovers = (x for x in situation.cluster.failovers if array.uuid in x.arrays)
+        together = {array.uuid, *(one for failover in failovers for one in failover.arrays)}
+        states = (state for state in situation.arrays.values() if state.uuid in together)
+        disks = {member.device for state in states for member in state.members}
+        wanted = [x for x in wanted if x.kind is not LossKind.DISK or x.name in disks]
     rows = forecast(situation, wanted)
     if array:
         uuid = array.uuid
         rows = {loss: {uuid: row[uuid]} for loss, row in rows.items() if uuid in row}
     return table.what_if(situation, without_repeats(rows), words)
+
+
+def _for_failovers(situation: Situation) -> Situation:
+    return situations.with_only(situation, ())
 
 
 def _is_in_use(state: ArrayState) -> bool:

@@ -124,6 +124,13 @@ POWER = PowerRequest("r", "web", is_on=True)
 POWER_TEXT = '{"failover": "r", "guest": "web", "is_on": true, "is_forced": false}'
 # Their callers tolerate a refusal, or use them only at this release's feature level.
 NEW_EXCHANGES = [
+    (
+        calls.FORECAST_SOME_FACTS,
+        calls.PartialRenewal(3, "r"),
+        '{"wait_s": 3, "failover": "r"}',
+        None,
+        "null",
+    ),
     (calls.MAY_ASSEMBLE, "r", "r", True, "true"),
     (calls.GUESTS_SAFEGUARDS, None, "", ["x"], '["x"]'),
     (calls.GUESTS_PREPARE, DRAFT, DRAFT_TEXT, PreparedGuests(((),)), '{"problems": [[]]}'),
