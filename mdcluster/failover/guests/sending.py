@@ -5,8 +5,8 @@ target has a complete copy. So the copy arrives paused. This host resumes it onl
 migration has made the guest's QEMU here exit. The caller sees to it that a copy which is never
 resumed is killed.
 
-A migration that fails over TLS is repeated through the tunnel, so that an expired certificate never
-costs a guest its restart. That needs a target without a copy from the first attempt.
+A migration that fails over TLS is repeated through the tunnel, so that an expired certificate does
+not make a host's reboot shut its guests down. The target must have no copy from the first attempt.
 """
 
 import asyncio

@@ -45,6 +45,7 @@ RUN_BY = {
             "Drain a host",
         ],
         "vm/cluster/backups.py": ["Back up a guest", "Restore a backup"],
+        "vm/test_migration_tls.py": ["Migrate over TLS"],
     },
     # The third command is also the README's, which vm/test_setup.py runs.
     "INSTALL.md": {"vm/test_boot.py": ["4. Create and mount an array"]},
