@@ -279,10 +279,8 @@ class Reconciler:
     def yields_to_starts(self, state: ArrayState) -> bool:
         """Return whether a new sync must wait, since it would take the CPU from this node's starts.
         An array does not wait if it lacks a copy, or if hosts may read old data from one."""
-        if state.sync or state.degraded or state.suspect_ranges:
-            return False
-        has_services_to_start = self._failovers is not None and self._failovers.is_starting_several
-        return has_services_to_start or self._commits.starts.is_busy(self._env.me)
+        is_urgent = state.degraded or state.suspect_ranges
+        return not (state.sync or is_urgent) and self._commits.starts.is_writer_busy()
 
     def _awaits_takeover(self, state: ArrayState) -> bool:
         """Return whether the array's next owner will soon sync it. A start on the writer in the

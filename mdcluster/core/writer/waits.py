@@ -149,7 +149,7 @@ class WriterWaits:
         if state.is_started_on(self._env.me.node):
             if self._reconciler.yields_to_starts(state):
                 text = f"a {sync} is queued: {self._env.name} is starting arrays or failovers"
-                ends = "those have started, or after a few minutes"
+                ends = "those have started, or after two minutes"
                 yield Wait(state.uuid, WaitCause.SYNC, text, (self._env.name,), ends)
         elif names := tuple(
             sorted(self._env.name_of(incarnation.node) for incarnation in state.running)

@@ -9,8 +9,6 @@ from mdcluster.core.local.read_pinning import ReadPinning
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.writer import auto_re_add, pacer
 from mdcluster.core.writer.commit import catch_up, rounds, start_progress
-from mdcluster.core.writer.failover import reconciler as failover_reconciler
-from mdcluster.core.writer.failover.reconciler import FailoverReconciler
 from mdcluster.core.writer.reconciler import Reconciler
 from tests.scenarios import md
 from tests.scenarios.runner import Runner, scenario_path
@@ -111,18 +109,13 @@ BUGS = {
         "many-arrays-starts-before-syncs",
         "expect not saw a: Apply r0",
     ),
-    "a_hung_start_holds_up_syncs": (
-        *(start_progress, "GAP_MAX_MS", FOREVER_MS),
-        "many-arrays-starts-before-syncs",
-        "expect saw a: Apply r0",
-    ),
     "syncs_compete_with_services": (
-        *(FailoverReconciler, "is_starting_several", False),
+        *(start_progress.StartProgress, "_own_starting_failovers", lambda _: ()),
         "many-failovers-before-syncs",
         "expect not saw a: StartSync",
     ),
     "hung_services_hold_up_syncs": (
-        *(failover_reconciler, "STARTS_PATIENCE_MS", FOREVER_MS),
+        *(start_progress, "BUSY_MAX_MS", FOREVER_MS),
         "many-failovers-before-syncs",
         "expect saw a: StartSync r0",
     ),

@@ -15,7 +15,7 @@
   to each of them.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -60,8 +60,6 @@ FAILURES_EXPIRE_MS: Final = 300_000
 """A failover that has run for this long has its failures forgotten."""
 PLACEMENT_PATIENCE_MS: Final = 120_000
 """A placement delays a transfer of the writer role for at most this long."""
-STARTS_PATIENCE_MS: Final = 120_000
-"""Failovers that start together on the writer delay new syncs for at most this long."""
 
 
 @dataclass(slots=True)
@@ -109,7 +107,6 @@ class FailoverReconciler:
         self._starts = FailedStarts(env)
         self._placement_count = 0
         self._is_reconciling = False
-        self._starting_since_ms: int | None = None
 
     def on_report(self, sender: Incarnation, msg: ServiceReport) -> bool:
         """Store a node's report, and return whether it differs from that node's previous one.
@@ -133,7 +130,6 @@ class FailoverReconciler:
         pending = (one.change for one in pending_proposals(self._commits.pipelines[CLUSTER_KEY]))
         advancing = {x.before.key: x.after for x in pending if isinstance(x, AdvanceFailover)}
         self._planned = failovers | advancing
-        self._note_starts(failovers.values())
         for failover in failovers.values():
             is_due = key in (CLUSTER_KEY, *failover.arrays) and failover.key not in advancing
             after = self._next(failover) if is_due else failover
@@ -143,19 +139,6 @@ class FailoverReconciler:
             elif key in failover.arrays and (failover.holdings or not failover.ownership):
                 wake_in(self._env, self._env.timing.retry_min_ms)  # That commit is still pending.
         self._is_reconciling = False
-
-    def _note_starts(self, failovers: Iterable[Failover]) -> None:
-        ownerships = filter(None, (failover.ownership for failover in failovers))
-        if sum((x.owner, x.stage) == (self._env.me, Stage.STARTING) for x in ownerships) < 2:
-            self._starting_since_ms = None
-        elif self._starting_since_ms is None:
-            self._starting_since_ms = self._env.now_ms
-
-    @property
-    def is_starting_several(self) -> bool:
-        """Whether this node has recently begun to start the services of several failovers."""
-        since_ms = self._starting_since_ms
-        return since_ms is not None and self._env.now_ms - since_ms < STARTS_PATIENCE_MS
 
     @property
     def is_placing(self) -> bool:
