@@ -132,6 +132,9 @@ class Scheduler:
             if self._timers[0][2] is call or not self._has_timer_thread:
                 self._wake_timer_thread()
 
+    def note_rush(self, for_s: float) -> None:
+        self.rush_until_s = max(self.rush_until_s, time.monotonic() + for_s)
+
     # --- with the lock held ------------------------------------------------------------------
 
     def _dispatch(self) -> None:
@@ -166,7 +169,7 @@ class Scheduler:
             self._turns[job] = _Turn(now_s, now_s)
         is_periodic = job.priority.urgency in (Urgency.FLUSH, Urgency.BACKGROUND)
         if not is_periodic and now_s - job.queued_s >= RUSH_WAIT_S:
-            self.rush_until_s = now_s + RUSH_S
+            self.note_rush(RUSH_S)
         if job.quota:
             job.quota.threads += 1
             job.quota.last_start_s = now_s

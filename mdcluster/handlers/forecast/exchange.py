@@ -28,6 +28,7 @@ from mdcluster.runtime.calls import (
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.remote import RemoteCall
 from mdcluster.scheduling.clock import boottime_ms
+from mdcluster.scheduling.scheduler import after_rush
 from mdcluster.status.views import array_states
 
 TICK_S: Final = 2.0
@@ -107,6 +108,7 @@ class FactExchange:
 
     async def run(self) -> None:
         while True:
+            await after_rush()  # In a takeover, each start would have the checks repeated.
             if self._is_checking:
                 self.source.start_due_checks()
             await asyncio.gather(self._announce(), *map(self._fetch, self._due_voters()))

@@ -35,7 +35,7 @@ _FAILED_CHECKSUM: Final = re.compile(
     rb"[0-7],[^;]*;.*: (\S+): Checksum failed at sector (0x[0-9a-f]+)"
 )
 _FAILED_BITMAP_WRITE: Final = re.compile(rb"[0-7],[^;]*;md: super_written gets error=-?(\d+)")
-_MD_MESSAGE: Final = re.compile(rb"[0-7],[^;]*;md/raid\d*:(\S+?): ")
+_MD_MESSAGE: Final = re.compile(rb"[0-7],[^;]*;md/raid\d*:(md\S+?): ")
 _FAILED_READS_MAX: Final = 64
 
 Subscribe = Callable[[int], bool]
@@ -224,7 +224,9 @@ class _Poller:
             self._thread.failed_bitmap_writes.append(
                 FailedBitmapWrite(time.monotonic(), int(write[1]))
             )
-        if (message := _MD_MESSAGE.match(event)) and (one := self._arrays_by_name.get(message[1])):
-            self._named.add(one)
+        if message := _MD_MESSAGE.match(event):
+            # Any other array is foreign, or is starting and gets a check when it is added.
+            if one := self._arrays_by_name.get(message[1]):
+                self._named.add(one)
             return False
         return bool(read or write) or self._event_streams[fd] in event
