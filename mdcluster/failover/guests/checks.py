@@ -266,7 +266,7 @@ async def libvirt_problems(
     not answer, that is the only problem.
     """
     try:
-        await virsh.conditions()
+        versions = await virsh.versions()
         networks = await virsh.active_networks() if any(x.networks for x in domains) else set()
     except VirshError as error:
         yield f"libvirt does not answer: {error}"
@@ -284,7 +284,7 @@ async def libvirt_problems(
         else:
             fitting += alike
     try:
-        for domain, words in await (validator or Validator()).rejections(virsh, fitting):
+        for domain, words in await (validator or Validator()).rejections(virsh, fitting, versions):
             cure = "upgrade libvirt and QEMU on this host, or change the guest"
             yield f"libvirt rejects the definition of {domain.name}: {words}; {cure}"
     except VirshError as error:

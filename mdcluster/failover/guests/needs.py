@@ -8,6 +8,7 @@ The tables cover a definition and the XML of a running guest, of libvirt 9.0 to 
 import re
 from collections.abc import Iterator, Mapping
 from enum import Enum, auto
+from functools import lru_cache
 from typing import Final, NamedTuple
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
@@ -182,13 +183,19 @@ _HOST_ATTRIBUTE: Final = re.compile(
     "path|file|dev|dir|socket|host|address|listen|cpuset|nodeset|pool|volume|bridge|network"
     "|usage|secret|rendernode|fdgroup|tls|profileid|managerid|backenddomain"
 )
+_CACHED_GUESTS_MAX: Final = 256
 _CHOSEN_SOCKET: Final = re.compile(r"/(var/lib|run|var/run)/libvirt/qemu/(channel/|domain-).+")
 """libvirt chooses such a path anew at each start, and creates its directory."""
 
 
 def needs_of(domain: Domain) -> list[Need]:
     """Return the guest's needs, apart from those that `Domain` has a field for."""
-    root = ElementTree.fromstring(domain.xml)
+    return [*_needs_in(domain.xml)]
+
+
+@lru_cache(maxsize=_CACHED_GUESTS_MAX)
+def _needs_in(xml: str) -> tuple[Need, ...]:
+    root = ElementTree.fromstring(xml)
     complete = {one for path in _COMPLETE for one in root.iterfind(path)}
     passed = {inner for one in complete for inner in one.iter()}
     found = [*_take(root, passed)]
@@ -202,7 +209,7 @@ def needs_of(domain: Domain) -> list[Need]:
         disks = root.iterfind(f"devices/disk[@type='{kind}']")
         complete |= {one for one in disks if one.find("readonly") is None}
     found += (Need(Resource.UNKNOWN, one) for one in _unknown(root, known, complete))
-    return [*dict.fromkeys(found)]
+    return tuple(dict.fromkeys(found))
 
 
 def _take(root: Element, passed: set[Element]) -> Iterator[Need]:

@@ -38,14 +38,16 @@ class Validator:
         self._now_s = now_s
         self._verdicts: dict[bytes, _Verdict] = {}
 
-    async def rejections(self, virsh: Virsh, domains: Sequence[Domain]) -> list[tuple[Domain, str]]:
+    async def rejections(
+        self, virsh: Virsh, domains: Sequence[Domain], versions: str
+    ) -> list[tuple[Domain, str]]:
         """Return the guests that libvirt rejects, each with its words. Raise `VirshError` if
-        libvirt does not answer.
+        libvirt does not answer. `versions` is the present result of `Virsh.versions`.
 
         A rejection can end without an upgrade. So the old ones are put to libvirt again, the oldest
         first, until one is confirmed.
         """
-        versions, since_s = await virsh.call("version", "--daemon"), self._now_s() - VALID_S
+        since_s = self._now_s() - VALID_S
         known = {key: one for key, one in self._verdicts.items() if one.at_s > since_s}
         self._verdicts = known
         keys = {hashlib.sha256((versions + one.xml).encode()).digest(): one for one in domains}
@@ -64,7 +66,7 @@ class Validator:
             async with as_file(trial_xml(domain)) as path:
                 await virsh.call("domxml-to-native", "--format", "qemu-argv", "--xml", path)
         except VirshError as rejection:
-            await virsh.call("version", "--daemon")  # A libvirtd that has stopped rejects nothing.
+            await virsh.versions()  # A libvirtd that has stopped rejects nothing.
             error = str(rejection)
         verdict = self._verdicts[key] = _Verdict(self._now_s(), error)
         return verdict

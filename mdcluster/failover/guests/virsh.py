@@ -189,6 +189,10 @@ class Virsh:
     async def destroy(self, guest: str, deadline_s: float = QUERY_S) -> None:
         await self.call_on("destroy", guest, deadline_s=deadline_s)
 
+    async def versions(self) -> str:
+        """Return the versions of libvirt's running daemon and of QEMU, as text."""
+        return await self.call("version", "--daemon")
+
     async def active_networks(self) -> set[str]:
         return {line.strip() for line in (await self.call("net-list", "--name")).splitlines()}
 

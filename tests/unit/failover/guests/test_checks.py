@@ -151,7 +151,8 @@ async def test_libvirt_is_asked_once_about_each_definition(host):
         return sum("domxml-to-native" in one for one in calls)
 
     async def rejected():
-        return [one.name for one, _ in await validator.rejections(virsh, domains)]
+        found = await validator.rejections(virsh, domains, await virsh.versions())
+        return [one.name for one, _ in found]
 
     async def run(*argv):
         calls.append(argv)
