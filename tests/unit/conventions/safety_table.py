@@ -252,6 +252,8 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "failover/guests/sending:GuestMigration._end_backup": Harmless(
         "The guest keeps its disks, and the backup reports its failure."),
     "failover/guests/sending:GuestMigration._resume": Harmless("The guest stays paused."),
+    "failover/guests/sending:GuestMigration.run": Harmless("The guest migrates through ssh."),
+    "failover/guests/transport:choose": Harmless("The guest migrates through ssh."),
     "failover/host/commands:CommandOutcome.logged_summary": Harmless(
         "The caller handles the failure."),
     "failover/host/lvm_locks:VolumeGroupLocks.lock": Prevented("The move waits for the lock."),
