@@ -30,8 +30,6 @@ PACE = {
     "tunnel_gbit": 2,
     "link_gbit": 10,
 }
-PLAIN_COUNTS = (4, 8)
-"""How many plain migrations run at a time. Fewer are far from filling the link."""
 SETTINGS = "[timing]\nfence_delay_ms = 3000\n"  # The wait for the fence is not timed.
 PART = "guests, mock libvirt"
 
@@ -47,8 +45,8 @@ def side_by_side(base: Path) -> list[Figure]:
         drain_s = _timed("a drain", lambda: _mdcadm(lab, "--drain", "b"))
         assert _running(lab, "a") == GUESTS and {*map(lab.libvirt["a"].boots, GUESTS)} == {1}
         stop_s = _stop_s(lab)
-    plain_s, count = min((_plain_s(base / f"plain-{x}", x), x) for x in PLAIN_COUNTS)
-    note = f"; {GUEST_MIB} MiB each, plain {count} at a time"
+    plain_s = _plain_s(base / "plain")
+    note = f"; {GUEST_MIB} MiB each"
     return [
         _ratio("eight start after a takeover / one", start_s, start_one_s, 2),
         _ratio("eight stop / one", stop_s, stop_one_s, 2),
@@ -115,8 +113,11 @@ def _stop_s(lab: _Lab) -> float:
     return took_s
 
 
-def _plain_s(base: Path, count: int) -> float:
-    """Return the time of the migrations between two hosts without mdcluster or its hook."""
+def _plain_s(base: Path) -> float:
+    """Return the time of the migrations between two hosts without mdcluster or its hook.
+
+    All run at once, which is the best way here: the link is then full from start to end.
+    """
     base.mkdir()
     source, target = (MockLibvirt(base / x, x, base / "run", base / "writes") for x in "ab")
 
@@ -130,7 +131,7 @@ def _plain_s(base: Path, count: int) -> float:
             _equip(libvirt, base)
         _define(source, GUESTS)
         _each(lambda guest: source.virsh("start", guest), GUESTS)
-        return _timed(f"{count} plain migrations", lambda: _each(migrate, GUESTS, count))
+        return _timed("plain migrations", lambda: _each(migrate, GUESTS))
 
 
 def _running(lab: _Lab, node: str) -> tuple[str, ...]:
@@ -144,8 +145,8 @@ def _mdcadm(lab: _Lab, *words: str, node: str = "c") -> None:
     assert not ran.returncode, ran
 
 
-def _each(work: Callable[[str], object], guests: Sequence[str], count: int = len(GUESTS)) -> None:
-    with ThreadPoolExecutor(count) as threads:
+def _each(work: Callable[[str], object], guests: Sequence[str]) -> None:
+    with ThreadPoolExecutor(len(guests)) as threads:
         list(threads.map(work, guests))
 
 
