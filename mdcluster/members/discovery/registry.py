@@ -19,7 +19,7 @@ from mdcluster.core.model.ids import ArrayId, CommitVersion, DeviceId
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import DeviceScan, candidate_paths, scan_device
 from mdcluster.members.discovery.path_cache import load_path_cache, save_path_cache
-from mdcluster.members.discovery.scan_turns import ScanTurns
+from mdcluster.members.discovery.scan_turns import ScanTurns, rest_after_s
 from mdcluster.members.discovery.substitutes import Substitutes
 from mdcluster.members.errors import MembersError
 from mdcluster.scheduling.workers import IoTimeoutError, Workers
@@ -39,6 +39,7 @@ _Image = tuple[DeviceId | None, DiskIdentity | None, CommitVersion | None]
 """A disk with its contents. A finding about a clone ends when either changes."""
 
 PARALLEL_SCANS = 16
+FEW_DISKS_MAX = 32
 RESCAN_MIN_INTERVAL_MS = 1000
 _RECENT_SCAN_MS = 2000
 KNOWN_PATHS_MAX = 4096
@@ -89,6 +90,7 @@ class DeviceRegistry:
         self._path_hints = {} if path_cache is None else load_path_cache(path_cache)
         self._cached_paths = dict(self._path_hints)
         self._scanned_at_ms: float | None = None
+        self._rest_until_ms = 0.0
         self.after_scan: Callable[[DeviceScan], Awaitable[DeviceScan | None]] | None = None
         """A hook that may amend a scan result, or return None to have the device read again."""
         self._scans_begun = 0
@@ -244,6 +246,7 @@ class DeviceRegistry:
             wanted.update(only or ())
             skips_known &= only is not None
             self._scans_begun += 1
+            began_ms = _now_ms()
             with self._scan_turns.scanning():
                 if skips_known:
                     skipped = self._members_to_skip(self._known_disks(), wanted, hints)
@@ -255,7 +258,8 @@ class DeviceRegistry:
                     skipped = self._members_to_skip(in_use, wanted, hints)
                     scans = await self._read_all(hints, set(skipped.values()))
             if not skips_known:
-                self._scanned_at_ms = _now_ms()
+                self._scanned_at_ms = now_ms = _now_ms()
+                self._rest_until_ms = now_ms + 1000 * rest_after_s((now_ms - began_ms) / 1000)
             self._record_scan(scans, skipped.keys() if skips_known else ())
             self._last_scan, self._skipped_members = (self._scans_begun, scans), skipped
             self._has_skipped_known = skips_known
@@ -410,6 +414,13 @@ class DeviceRegistry:
     def has_recent_scan(self) -> bool:
         """Whether all disks but md's own have just been read."""
         return self._scanned_at_ms is not None and _now_ms() - self._scanned_at_ms < _RECENT_SCAN_MS
+
+    @property
+    def is_resting(self) -> bool:
+        """Whether all disks were read so recently that another such scan would be a burden."""
+        return len(self._last_scan[1]) + len(self._skipped_members) > FEW_DISKS_MAX and (
+            _now_ms() < self._rest_until_ms
+        )
 
     async def refresh(self) -> None:
         last = self._scanned_at_ms

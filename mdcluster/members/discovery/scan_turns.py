@@ -13,6 +13,10 @@ REST_PER_SCAN: Final = 8
 REST_MAX_S: Final = 10.0
 
 
+def rest_after_s(scan_s: float) -> float:
+    return min(REST_PER_SCAN * scan_s, REST_MAX_S)
+
+
 class ScanTurns:
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -39,7 +43,7 @@ class ScanTurns:
         finally:
             current_priority.reset(token)
             now_s = time.monotonic()
-            self._rest_until_s = now_s + min(REST_PER_SCAN * (now_s - began_s), REST_MAX_S)
+            self._rest_until_s = now_s + rest_after_s(now_s - began_s)
 
     @contextmanager
     def _waiting_with(self, urgency: Urgency) -> Iterator[None]:

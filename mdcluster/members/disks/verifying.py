@@ -139,12 +139,13 @@ class Verifier:
 
     async def _scan_for(self, claims: Sequence[DeviceClaim]) -> tuple[DeviceScan, ...]:
         """A nonce proves which disk is meant. So the members of other arrays, which may be
-        hundreds, are read again only if a nonce is not found elsewhere."""
+        hundreds, are read again only if a nonce is not found elsewhere. Starts in close succession
+        also share one look at those members, which could reveal only a clone made since."""
         if not claims:
             return ()  # A reshape or split must not wait for other arrays' disks, which may hang.
         hints = [claim.path for claim in claims if claim.path]
         scan = partial(self._disks.registry.scan, hints, only=[claim.device for claim in claims])
-        if all(claim.nonce for claim in claims):
+        if self._disks.registry.is_resting or all(claim.nonce for claim in claims):
             scans = await scan(skips_known=True)
             if all(any(_matches_claim(one, claim) for one in scans) for claim in claims):
                 return scans

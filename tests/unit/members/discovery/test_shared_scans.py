@@ -147,3 +147,27 @@ async def test_only_an_automatic_re_add_relies_on_a_recent_scan(
     member = kit.new_member(f"{tmp_path}/a" if is_named else "", 0, 0)
     found = await host.members.claims._with_local_path(member)
     assert found.path.endswith("moved") == (is_named or not is_recent)
+
+
+@pytest.mark.parametrize(
+    ("few_disks", "later_ms", "names"), [(1, 0, "a"), (2, 0, "ab"), (1, 10_000, "ab")]
+)
+async def test_starts_share_a_look_at_the_other_members_only_briefly_and_among_many_disks(
+    host, read, monkeypatch, few_disks, later_ms, names
+):
+    monkeypatch.setattr(registry_module, "FEW_DISKS_MAX", few_disks)
+    monkeypatch.setattr(registry_module, "_now_ms", now_ms := Mock(side_effect=[0, 5000]))
+    await host.members.registry.scan()
+    now_ms.side_effect, now_ms.return_value = None, 5000 + later_ms
+    read.clear()
+    found = await host.members.verifier.prepare([DeviceClaim(device(0), "", b"")])
+    assert [*dict(found.found)] == [device(0)] and "".join(sorted(read)) == names
+
+
+async def test_a_start_that_shares_that_look_still_finds_a_clone_on_a_new_disk(
+    host, monkeypatch, tmp_path
+):
+    monkeypatch.setattr(registry_module.DeviceRegistry, "is_resting", True)
+    shutil.copyfile(tmp_path / "a", tmp_path / "clone")
+    found = await host.members.verifier.prepare([DeviceClaim(device(0), "", b"")])
+    assert "both show the UUID" in found.problem.text
