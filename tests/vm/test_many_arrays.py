@@ -1,4 +1,7 @@
-"""The daemons' work grows no faster than the number of arrays. These are counts, not times."""
+"""The daemons' work grows no faster than the number of arrays. These are counts, not times.
+
+For the takeover and the cold start, each array has a failover.
+"""
 
 import signal
 import time
@@ -85,6 +88,7 @@ def costs_of(arrays, kernel):
         cluster.settle()
         with cluster.without_quorum_and_box(), cluster.counting(costs, "waiting", "node2"):
             time.sleep(WINDOW_S)
+        cluster.add_failovers()
         with cluster.counting(costs, "takeover", "node2"):
             cluster.take_over()
         cluster.until_healthy()

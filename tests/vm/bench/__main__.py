@@ -32,7 +32,9 @@ from tests.vm.bench import (
     machine,
     many_arrays,
     many_failovers,
+    plain_starts,
     planned_move,
+    queues,
     sites,
     takeover,
 )
@@ -59,6 +61,7 @@ FAMILIES = {
     "compare": Family(compare.measure, compare.table),
     "gate": Family(gate.measure, gate.table),
     "guard": Family(guard.measure, guard.table),
+    "queues": Family(queues.measure, queues.table),
     "machine": Family(machine.measure, machine.table),
     **{
         f"takeover-{key}": Family(partial(takeover.measure, how), partial(takeover.table, how))
@@ -82,6 +85,7 @@ FAMILIES = {
     "arrays": Family(arrays.measure, arrays.table),
     "many-arrays": Family(many_arrays.measure, many_arrays.table),
     "many-failovers": Family(many_failovers.measure, many_failovers.table),
+    "plain-starts": Family(plain_starts.measure, plain_starts.table),
     "cpu-watchdog": Family(cpu.measure_with_watchdog, partial(cpu.table, "watchdog")),
     "cpu-reservations": Family(cpu.measure_with_reservations, partial(cpu.table, "reservations")),
 }

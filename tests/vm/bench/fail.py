@@ -15,7 +15,7 @@ from tests.vm.bench.rounds import Round
 from tests.vm.bench.stacks import CLUSTERED, DEVICE, SYSFS, Stack
 from tests.vm.lab import Guest
 
-TARGET_RATIO = 0.6
+TARGET_RATIO = 0.3
 SIZE_MIB = 128
 SAMPLES = 3
 FAILED = "/dev/mapper/d2"
@@ -48,8 +48,10 @@ def _sample(stack: Stack) -> dict[str, float]:
 def _watch(guest: Guest) -> Watcher:
     """Watch the member's state. With mdcluster, md's member is the error gate above the disk."""
     disk = guest.run(f"basename $(readlink -f {FAILED})").out.strip()
-    names = [disk, *guest.run(f"ls /sys/block/{disk}/holders").lines]
-    states = " ".join(f"{SYSFS}/dev-{name}/state" for name in names)
+    names = [disk]
+    for name in names:  # The list grows by each layer of the gate.
+        names += guest.run(f"ls /sys/block/{name}/holders").lines
+    states = " ".join(f"{SYSFS}/dev-{name}/state" for name in set(names))
     (state,) = guest.run(f"ls {states}", check=False).lines
     return Watcher(guest, state, "faulty")
 

@@ -3,6 +3,7 @@
 import signal
 import time
 from collections.abc import Iterator, Sequence
+from datetime import datetime
 
 from tests.bench.figures import Figure
 from tests.vm.bench.cluster import RunOptions
@@ -23,13 +24,16 @@ ROWS = {
     "leases": ("the box dies and returns: I/O leases lost", ""),
     "fences": ("requests to fence a running host", ""),
     "takeover": ("a host loses power: until all arrays run, and no write waits", "s"),
+    "after_fence": ("the same, from its fence until the last array runs", "s"),
     "cold": ("all hosts start: until all arrays run, and no write waits", "s"),
     "create": ("creating the arrays", "s"),
 }
 NEVER = {"elections": 0, "leases": 0, "fences": 0}
 AIMS = {
-    32: {"box": 8, "return": 1, "in_sync": 15, "restart": 1, **NEVER},
-    128: {"box": 15, "return": 3, "in_sync": 60, "restart": 2, **NEVER},
+    1: {"after_fence": 1},
+    32: {"box": 8, "return": 1, "in_sync": 15, "restart": 1, "after_fence": 2, **NEVER},
+    128: {"box": 15, "return": 3, "in_sync": 30, "restart": 2, "after_fence": 8, "cold": 40}
+    | NEVER,
 }
 
 
@@ -71,11 +75,16 @@ def _events(cluster: ManyArrays, count: int) -> dict[str, float]:
     found["fences"] = sum(one.action != "status" for one in cluster.lab.fence.requests)
     settle()
     found["takeover"] = cluster.take_over()
+    found["after_fence"] = _last_s(cluster, "completed") - _last_s(cluster, "node_fenced")
     cluster.until_healthy()
     found["cold"] = cluster.cold_start()
     cluster.until_healthy()
     assert not cluster.differing_arrays()
     return found
+
+
+def _last_s(cluster: ManyArrays, event: str) -> float:
+    return datetime.fromisoformat(cluster.events("node2", event)[-1]["time"]).timestamp()
 
 
 def table(rounds: Sequence[Round]) -> list[Figure]:

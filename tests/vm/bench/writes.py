@@ -28,11 +28,13 @@ FIO = (
 )
 
 
-def run_fio(guest: Guest, options: str, device: str = DEVICE) -> list[dict[str, Any]]:
+def run_fio(
+    guest: Guest, options: str, device: str = DEVICE, direction: str = "write"
+) -> list[dict[str, Any]]:
     """With an empty `device`, each job must name its own."""
     target = device and f"--filename={device}"
     report = json.loads(guest.run(f"{FIO} {target} {options}", timeout_s=FIO_LIMIT_S).out)
-    return [job["write"] for job in report["jobs"]]
+    return [job[direction] for job in report["jobs"]]
 
 
 def measure_iops(stack: Stack) -> dict[str, float]:

@@ -16,7 +16,15 @@ from pathlib import Path
 from mdcluster.control.arrays import ArrayList, Health, MdstatData
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.protocol import SOCKET_PATH
-from mdcluster.control.verbs import ActivateArgs, CreateArgs, NoArgs, NodeArgs, SyncBudgetArgs, Verb
+from mdcluster.control.verbs import (
+    ActivateArgs,
+    CreateArgs,
+    FailoverArgs,
+    NoArgs,
+    NodeArgs,
+    SyncBudgetArgs,
+    Verb,
+)
 from mdcluster.witness.initialize import initialize
 from tests.cluster.support.images import superblock
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
@@ -69,6 +77,7 @@ class ManyArrays(VmCluster):
         )
         self.exclusive = exclusive
         self.count = 0
+        self.has_failovers = False
         self.loads = {}
 
     def configure(self, guest, **more):
@@ -108,6 +117,22 @@ class ManyArrays(VmCluster):
         paths = tuple(f"/dev/mapper/{box}-{number}" for box in BOXES)
         options = {"assume_clean": True, "run": True, "exclusive": self.exclusive}
         return CreateArgs("", f"r{number}", 1, len(paths), paths, **options)
+
+    def add_failovers(self):
+        """Let the cluster activate each array by itself, preferably on its present owner."""
+        owners = [(name, array) for name in self.daemons for array in self.records(name)]
+        for name, array in owners:
+            args = FailoverArgs(self.new_proposal_id(), array, prefer=(name,))
+            self.client(name).call(Verb.FAILOVER, args)
+        self.has_failovers = True
+        self._until_failovers_run()
+
+    def _until_failovers_run(self):
+        def all_run():
+            failovers = self.status("node2").failovers
+            return sum(one.state == "running" for one in failovers) == self.count
+
+        self._wait(all_run, "all failovers run")
 
     def _call_all(self, verb, requests):
         """Send the requests side by side. Repeat those that are refused while a node is fenced."""
@@ -242,7 +267,10 @@ class ManyArrays(VmCluster):
         return time.monotonic() - began_s
 
     def _activate(self, requests, before):
-        self._call_all(Verb.ACTIVATE, requests)
+        if not self.has_failovers:
+            self._call_all(Verb.ACTIVATE, requests)
         self.until_writing()
+        if self.has_failovers:
+            self._until_failovers_run()
         after = {x: one for name in self.daemons for x, one in self.records(name).items()}
         assert all(after[array]["found"] >= one["acknowledged"] for array, one in before.items())

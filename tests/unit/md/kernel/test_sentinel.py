@@ -69,7 +69,7 @@ def test_a_message_of_md_has_all_checked_twice_by_one_thread(watched):
     checks = queue.SimpleQueue()
     arrays = [FakeArray(checks) for _ in range(50)]
     watched(*arrays)
-    os.write(watched.log, b"6,512,9000,-;md/raid10:md_data: read error corrected (8 sectors)\n")
+    os.write(watched.log, b"6,512,9000,-;md/raid10: read error corrected (8 sectors)\n")
     found = [checks.get(timeout=TIMEOUT_S) for _ in range(100)]
     assert sorted(arrays.index(array) for array, _ in found) == sorted([*range(50)] * 2)
     assert len({thread for _, thread in found}) == 1
@@ -82,6 +82,7 @@ def test_a_message_that_names_an_array_has_only_that_one_checked(watched):
     one.add(named, "md_data")
     assert checks.get(timeout=TIMEOUT_S)[0] is named
     for _ in range(3):
+        os.write(watched.log, b"6,511,9000,-;md/raid1:md_new: active with 2 out of 2 mirrors\n")
         os.write(watched.log, b"6,512,9000,-;md/raid1:md_data: read error corrected (8 sectors)\n")
         assert [checks.get(timeout=TIMEOUT_S)[0] for _ in range(2)] == [named, named]
 

@@ -4,6 +4,7 @@ import asyncio
 
 from mdcluster.runtime.effects import start_turns
 from mdcluster.runtime.effects.start_turns import STARTS_MAX, StartTurns
+from mdcluster.scheduling.scheduler import Scheduler
 from tests.unit.md.driver_suite import wait_until
 
 
@@ -48,3 +49,14 @@ async def test_the_turn_of_a_hung_start_lapses_and_is_given_back_only_once(monke
     for done in ends:
         done.set()
     await starts
+
+
+async def test_only_a_queue_of_starts_is_a_rush(monkeypatch):
+    monkeypatch.setattr(start_turns, "SCHEDULER", scheduler := Scheduler())
+    ends, starts = start_many(StartTurns(), [])
+    await settle()
+    assert not scheduler.rush_until_s
+    for done in ends:
+        done.set()
+    await starts
+    assert scheduler.rush_until_s

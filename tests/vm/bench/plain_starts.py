@@ -1,0 +1,64 @@
+"""Benchmark of the least that a takeover costs: plain md's starts of as many arrays, on one host.
+
+The arrays are clean and idle, and lie on bare disks or on error gates. The second test host has
+systemd and udev, as in `many_failovers.py`, and also checks and mounts a file system on each.
+"""
+
+import sys
+from collections.abc import Iterator, Sequence
+
+from tests.bench.figures import Figure
+from tests.vm.bench.cluster import INSIDE, RunOptions
+from tests.vm.bench.layers import REMOVE_GATES
+from tests.vm.bench.rounds import Round, median_row, numbers
+from tests.vm.cluster.installed import HOST_FILES
+from tests.vm.cluster.many_arrays import LIMIT_S, add_slices, booted
+from tests.vm.cluster.many_failovers import MOUNTS
+from tests.vm.lab import Guest
+
+COUNTS = {"started": (1, 16, 64), "mounted": (1, 32)}
+KINDS = ("bare", "gated")
+WITH_UDEV = f"""{HOST_FILES}
+ln -s /dev/null /etc/udev/rules.d/64-md-raid-assembly.rules; udevadm control --reload
+"""
+CREATE = (
+    "mdadm -Cq /dev/md{n} -R -l1 -n2 --assume-clean --data-offset=2M -b internal /dev/mapper/d?-{n}"
+)
+
+
+def measure(run: RunOptions) -> Iterator[Round]:
+    while True:
+        found = {}
+        for goal, counts in COUNTS.items():
+            mounts, numbers_ = goal == "mounted", range(counts[-1])
+            with booted(counts[-1], run.kernel, nodes=1, installed=mounts) as lab:
+                (guest,) = lab.guests
+                guest.run(WITH_UDEV if mounts else "true", timeout_s=LIMIT_S)
+                guest.run("modprobe -a dm_multipath dm_round_robin dm_delay dm_mirror raid1")
+                add_slices(lab, numbers_)
+                script = f"{CREATE}; mkfs.ext4 -q -b1024 -N64 /dev/md{{n}}" if mounts else CREATE
+                guest.run("\n".join(script.format(n=n) for n in numbers_), timeout_s=LIMIT_S)
+                for count in counts:
+                    for kind in KINDS:
+                        found[f"{count}/{goal}/{kind}"] = _start_s(
+                            guest, kind, count, mounts=mounts
+                        )
+        yield found
+
+
+def _start_s(guest: Guest, kind: str, count: int, *, mounts: bool) -> float:
+    settle = "udevadm settle" if mounts else "true"
+    stop = f"umount -q {MOUNTS}*; {settle}; mdadm --stop --scan -q"
+    guest.run(f"{stop}; python -c '{REMOVE_GATES}'; {settle}", timeout_s=LIMIT_S)
+    program = [sys.executable, f"{INSIDE}/plain_starts.py", kind, str(count), MOUNTS * mounts]
+    return float(guest.run(program, timeout_s=LIMIT_S).out)
+
+
+def table(rounds: Sequence[Round]) -> list[Figure]:
+    return [
+        median_row(f"{count} plain array(s)", f"{goal}, {kind}", numbers(rounds, key), "s")
+        for goal, counts in COUNTS.items()
+        for count in counts
+        for kind in KINDS
+        if (key := f"{count}/{goal}/{kind}")
+    ]
