@@ -30,6 +30,7 @@ from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.rules.re_add import may_compact_roles, must_compact_roles
 from mdcluster.core.rules.sync import scrubs
+from mdcluster.core.rules.sync.crash_repair import is_repairing
 from mdcluster.core.rules.sync.unowned import is_unowned
 from mdcluster.core.writer.commit.commits import Commits
 from mdcluster.core.writer.commit.pipeline import CommitStage, Pipeline
@@ -113,7 +114,8 @@ class Reconciler:
         successors = []
         if not self._commits.has_pending(pipeline, changes.ReAddMember):
             successors.append(self._re_adds.release(state.uuid))
-        if not (state.sync or needs_sync(state) or pipeline.unapplied):
+        is_starting = self._commits.has_pending(pipeline, changes.StartArray)
+        if not (state.sync or needs_sync(state) or pipeline.unapplied or is_starting):
             successors.append(self._sync_starts.release(state.uuid))
         pipelines = self._commits.pipelines
         return [
@@ -204,7 +206,7 @@ class Reconciler:
         if not self._syncs.stopping and not self._syncs.end_leftover_suspensions(state):
             if self._awaits_takeover(state):
                 self._memory.unowned_syncs.forget(state.uuid)
-            elif step := self._memory.unowned_syncs.next_step(state):
+            elif step := self._memory.unowned_syncs.next_step(state, self._admit_unowned):
                 self._commits.propose_internal(step)
                 return
             self._propose_reshape_or_sync(state)
@@ -254,9 +256,13 @@ class Reconciler:
         enabled = state.name not in self._env.config.limits.skip_crash_repair
         sync = self._syncs.jobs.get(state.uuid)
         stuck = sync is not None and sync.unreadable_list_full
-        yields_turn = sync is not None and (sync.keeps_failing or sync.is_stalled)
         step = self._memory.repairs.next_step(
-            state, runs_here=runs_here, enabled=enabled, stuck=stuck, yields_turn=yields_turn
+            state,
+            runs_here=runs_here,
+            enabled=enabled,
+            stuck=stuck,
+            yields_turn=self._makes_no_progress(state.uuid),
+            is_turn_taken=self._is_repair_under_way,
         )
         if step:
             self._commits.propose_internal(step)
@@ -275,6 +281,18 @@ class Reconciler:
                 self._commits.propose_internal(changes.ResumeScrub(state.uuid))
         elif state.sync is not None and state.uuid not in self._syncs.jobs:
             self._syncs.start(state)
+
+    def _makes_no_progress(self, array: ArrayId) -> bool:
+        job = self._syncs.jobs.get(array)
+        return job is not None and (job.keeps_failing or job.is_stalled)
+
+    def _is_repair_under_way(self) -> bool:
+        states = (state for _, state in self._commits.committed_arrays())
+        repairing = (x.uuid for x in states if is_repairing(x) and x.uuid in self._syncs.jobs)
+        return not all(map(self._makes_no_progress, repairing))
+
+    def _admit_unowned(self, state: ArrayState) -> bool:
+        return not self.yields_to_starts(state) and self._sync_starts.admit(state.uuid)
 
     def yields_to_starts(self, state: ArrayState) -> bool:
         """Return whether a new sync must wait, since it would take the CPU from this node's starts.

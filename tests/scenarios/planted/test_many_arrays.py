@@ -119,6 +119,21 @@ BUGS = {
         "many-failovers-before-syncs",
         "expect saw a: StartSync r0",
     ),
+    "unowned_arrays_compete_with_starts": (
+        *(Reconciler, "yields_to_starts", lambda *_: False),
+        "many-arrays-unowned",
+        "expect not saw WriteSuperblocks r2",
+    ),
+    "unowned_arrays_all_start_at_once": (
+        *(Reconciler, "_admit_unowned", lambda self, state: not self.yields_to_starts(state)),
+        "many-arrays-unowned",
+        "expect not saw WriteSuperblocks r6",
+    ),
+    "a_slow_commit_costs_a_repair_its_turn": (
+        *(Reconciler, "_is_repair_under_way", lambda _: False),
+        "crash-repair-keeps-turn",
+        "expect not saw WriteSuperblocks r1",
+    ),
     "re_adds_postponed_without_limit": (
         *(auto_re_add, "_BURST_MAX_MS", FOREVER_MS),
         "many-arrays-re-add-burst",

@@ -10,6 +10,7 @@ from typing import Final
 
 from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.changes import StartArray
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import Mode, Stage
 from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, Incarnation
@@ -61,6 +62,7 @@ class StartProgress:
         now_ms = self._env.now_ms
         if self._looked_ms != now_ms:  # One look serves all the arrays of a step.
             starts = {*self._arrays_to_start(self._env.me), *self._own_starting_failovers()}
+            starts.update(self._own_proposed_starts())
             is_stale = self._looked_ms is None or now_ms - self._looked_ms > GAP_MAX_MS
             if len(starts) < 2:
                 self._busy_since_ms = None
@@ -72,6 +74,14 @@ class StartProgress:
     def _arrays_to_start(self, node: Incarnation) -> Iterator[str]:
         pipelines = self._pipelines.items()
         return (key for key, one in pipelines if one.unapplied and _pending_start(one, node))
+
+    def _own_proposed_starts(self) -> Iterator[str]:
+        """Yield the arrays whose activation here is not committed yet."""
+        for key, pipeline in self._pipelines.items():
+            for proposal in filter(None, (pipeline.proposal, *pipeline.queue)):
+                match proposal.change:
+                    case StartArray(node=self._env.me.node, sync_only=False):
+                        yield key
 
     def _own_starting_failovers(self) -> Iterator[str]:
         """Yield the first array of each failover that has it here, but no services yet."""

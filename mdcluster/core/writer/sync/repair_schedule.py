@@ -4,6 +4,8 @@ After a crash, one array is repaired at a time. A command that md refuses during
 interrupts the repair for long enough that the command can be retried.
 """
 
+from collections.abc import Callable
+
 from mdcluster.core.env import Env
 from mdcluster.core.model.array import ArrayState, SyncKind
 from mdcluster.core.model.changes import BeginSync, CancelRepair, CancelScrub
@@ -35,10 +37,12 @@ class RepairScheduler:
         enabled: bool,
         stuck: bool = False,
         yields_turn: bool = False,
+        is_turn_taken: Callable[[], bool],
     ) -> BeginSync | CancelScrub | CancelRepair | None:
         """Return the proposal that is due, if any. The array must have no pending change. `stuck`
         means that a recovery needs a repair to make room in `ArrayState.unreadable`.
-        `yields_turn` means that the array's sync makes no progress, so other arrays go ahead."""
+        `yields_turn` means that the array's sync makes no progress, so other arrays go ahead.
+        `is_turn_taken` finds a repair even if pending changes keep its array from being asked."""
         if self.is_deferred(state.uuid) and scrubs.running(state) and scrubs.gives_way(state):
             return CancelScrub(state.uuid, background=True)
         if state.repair_sectors is None and not state.suspect_ranges:
@@ -65,4 +69,6 @@ class RepairScheduler:
         )
         if begins or (runs_here and is_repairing(state) and not yields_turn):
             self._next_crash_repair_ms = now_ms + 4 * self._env.timing.heartbeat_ms
-        return BeginSync(state.uuid, SyncKind.REPAIR, background=True) if begins else None
+        if begins and not is_turn_taken():
+            return BeginSync(state.uuid, SyncKind.REPAIR, background=True)
+        return None

@@ -1,5 +1,6 @@
 """The schedule for syncing single-node (exclusive) arrays that no node has activated."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -38,8 +39,11 @@ class InactiveArraySyncs:
     def forget(self, array: ArrayId) -> None:
         self._schedules.pop(array, None)
 
-    def next_step(self, state: ArrayState) -> StartArray | StopArray | None:
-        """Return the start or stop that is due, if any. The array must have no pending change."""
+    def next_step(
+        self, state: ArrayState, admit: Callable[[ArrayState], bool]
+    ) -> StartArray | StopArray | None:
+        """Return the start or stop that is due, if any. The array must have no pending change.
+        `admit` can put off a start."""
         array, now_ms = state.uuid, self._env.now_ms
         schedule = self._schedules.get(array)
         if state.sync_only:
@@ -51,7 +55,7 @@ class InactiveArraySyncs:
         elif schedule is None:
             delay_ms = self._env.config.unowned_sync_delay_ms
             self._schedules[array] = _Schedule(now_ms + delay_ms, delay_ms)
-        elif now_ms >= schedule.start_ms:
+        elif now_ms >= schedule.start_ms and admit(state):
             delay_ms = doubled(schedule.delay_ms, START_DELAY_MAX_MS)
             self._schedules[array] = _Schedule(now_ms + delay_ms, delay_ms)
             return StartArray(array, node=self._env.me.node, sync_only=True)
