@@ -190,8 +190,11 @@ class LocalServices:
             self._give(Order(failover.key, ownership.epoch, Action.ABORT))
         elif is_stopping or self._readiness is Readiness.LEAVING:
             self._give(Order(failover.key, ownership.epoch, Action.STOP))
-        elif self._may_start(failover, ownership):
-            self._give(self._order_to_run(failover, ownership))
+        else:  # This runs after every event, so an order is built only if it would be given.
+            rank = _URGENCY[Action.RUN], ownership.revision, failover.turn
+            is_new = self._outranks_last(failover.key, ownership.epoch, rank)
+            if is_new and self._may_start(failover, ownership):
+                self._give(self._order_to_run(failover, ownership))
 
     def _order_to_run(self, failover: Failover, ownership: Ownership) -> Order:
         me, name_of = self._env.me.node, self._env.name_of
@@ -268,9 +271,12 @@ class LocalServices:
     def _is_cluster_committed(self) -> bool:
         return self._replica.applied.get(CLUSTER_KEY) == self._stable_state.version(CLUSTER_KEY)
 
+    def _outranks_last(self, failover: ArrayId, epoch: int, rank: tuple[int, int, int]) -> bool:
+        last = self._orders.get(failover)
+        return not last or last.epoch != epoch or _rank(last) < rank
+
     def _give(self, order: Order) -> None:
-        last = self._orders.get(order.group)
-        if not last or last.epoch != order.epoch or _rank(last) < _rank(order):
+        if self._outranks_last(order.group, order.epoch, _rank(order)):
             self._orders[order.group] = order
             self._env.emit(ControlServices(order))
 
