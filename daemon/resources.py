@@ -10,10 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from mdcluster.host.syscalls import tune_allocator
+
 DESCRIPTOR_LIMIT: Final = 65_536
 """32 nodes with 8 links each exceed the usual 1024 open files, and ZeroMQ would then abort."""
 MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT: asm-generic/mman.h
-M_ARENA_MAX: Final = -8  # mallopt(3)
 _PR_SET_IO_FLUSHER: Final = 57
 REALTIME_PRIORITY: Final = 2
 """The daemon's SCHED_RR priority. Its background work runs one level lower."""
@@ -22,7 +23,7 @@ REALTIME_PRIORITY: Final = 2
 def tune_process() -> None:
     """Set limits, memory locking and priority. Call this before any thread starts."""
     _raise_descriptor_limit()
-    _limit_arenas()
+    tune_allocator()
     _lock_memory()
     _allocate_without_io()
     _use_realtime_scheduling()
@@ -56,12 +57,6 @@ def _raise_descriptor_limit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     most = DESCRIPTOR_LIMIT if hard == resource.RLIM_INFINITY else min(hard, DESCRIPTOR_LIMIT)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, most), hard))
-
-
-def _limit_arenas() -> None:
-    """Limit glibc's per-thread heaps, which would stay resident after a burst of device I/O."""
-    with suppress(AttributeError):  # Other C libraries may lack `mallopt`.
-        ctypes.CDLL(None).mallopt(M_ARENA_MAX, 2)
 
 
 def _lock_memory() -> None:

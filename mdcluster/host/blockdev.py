@@ -20,8 +20,12 @@ def sysfs_dir(path: str) -> Path | None:
         return None
     if not stat.S_ISBLK(status.st_mode):
         return None
-    link = f"{SYS}/dev/block/{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}"
-    try:  # This is called often, and one readlink costs a tenth of `Path.resolve`.
+    return _follow(f"{SYS}/dev/block/{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}")
+
+
+def _follow(link: str) -> Path:
+    """Resolve a path whose only link is its last part, for a tenth of `Path.resolve`'s cost."""
+    try:
         return Path(os.path.normpath(os.path.join(link, "..", os.readlink(link))))
     except OSError:
         return Path(link)
@@ -60,8 +64,12 @@ def disks_below(device: Path) -> list[Path]:
     """Return the whole disks below a partition or mapped device, or else the device itself."""
     if read_attribute(device, "partition"):
         device = device.parent
-    slaves = sorted(device.glob("slaves/*"))
-    return [disk for slave in slaves for disk in disks_below(slave.resolve())] or [device]
+    try:
+        names = sorted(os.listdir(f"{device}/slaves"))
+    except OSError:
+        names = []
+    folder = f"{_follow(str(device))}/slaves/" if names else ""
+    return [disk for name in names for disk in disks_below(_follow(folder + name))] or [device]
 
 
 def path_states(path: str) -> dict[str, bool]:

@@ -70,6 +70,10 @@ def opened(path: Path | str, flags: int) -> Iterator[int]:
         close(fd)
 
 
+def pread(fd: int, length_bytes: int, offset_bytes: int) -> bytes:
+    return bytes(helper.call_on(syscalls.pread, fd, length_bytes, offset_bytes))
+
+
 def pread_into(fd: int, buffer: memoryview | mmap, offset_bytes: int) -> int:
     if not helper.is_used():
         return os.preadv(fd, [buffer], offset_bytes)
@@ -81,7 +85,13 @@ def pread_into(fd: int, buffer: memoryview | mmap, offset_bytes: int) -> int:
 def pwrite(fd: int, data: memoryview, offset_bytes: int) -> int:
     if not helper.is_used():
         return os.pwrite(fd, data, offset_bytes)
-    return helper.call_on(syscalls.pwrite, fd, data, offset_bytes, writes_to=_subjects(fd))
+    return pwrite_unaligned(fd, data, offset_bytes)
+
+
+def pwrite_unaligned(fd: int, data: memoryview, offset_bytes: int) -> int:
+    """Like `pwrite`, but `data` may lie anywhere in memory, even for O_DIRECT."""
+    subjects = _subjects(fd) if helper.is_used() else ()
+    return helper.call_on(syscalls.pwrite, fd, data, offset_bytes, writes_to=subjects)
 
 
 def fsync(fd: int) -> None:

@@ -37,6 +37,8 @@ _CLOSE_RANGE, _CLOSE_RANGE_UNSHARE = 436, 2  # the same on all supported archite
 _PR_SET_PDEATHSIG: Final = 1
 _MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT
 _STACK_BYTES: Final = 256 * 1024
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8  # mallopt(3)
+_MALLOC_OPTIONS: Final = {_M_TRIM_THRESHOLD: 8 << 20, _M_MMAP_THRESHOLD: 2 << 20, _M_ARENA_MAX: 2}
 _BLKGETSIZE64: Final = 0x80081272  # linux/fs.h, _IOR(0x12, 114, size_t)
 _BLKSSZGET: Final = 0x1268  # linux/fs.h, _IO(0x12, 104)
 
@@ -267,6 +269,14 @@ def _serve_privately(channel_fd: int, lock_fd: int, has_copied: threading.Event)
     _serve(channel_fd, lock_fd)
 
 
+def tune_allocator() -> None:
+    """Make glibc reuse the memory of large reads instead of mapping it anew, and limit its
+    per-thread heaps, which would stay resident after a burst of device I/O."""
+    with suppress(AttributeError):  # Other C libraries may lack `mallopt`.
+        for option, value in _MALLOC_OPTIONS.items():
+            ctypes.CDLL(None).mallopt(option, value)
+
+
 def _main(control: socket.socket, daemon_pid: int, lock_fd: int) -> None:
     libc = ctypes.CDLL(None)
     # Die with the daemon, so that none of its requests runs after the next daemon has started.
@@ -274,6 +284,7 @@ def _main(control: socket.socket, daemon_pid: int, lock_fd: int) -> None:
     sys.path.append(os.path.dirname(__file__))
     for module, name in (("task_wait", "wait_for_preempted_tasks"), ("blkid", "probe_disk")):
         _CALLS[name] = getattr(importlib.import_module(module), name)
+    tune_allocator()
     libc.mlockall(_MCL_ALL)
     threading.stack_size(_STACK_BYTES)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):

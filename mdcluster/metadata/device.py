@@ -7,10 +7,8 @@ first passes a check that the caller supplies, normally the write gate.
 
 import errno
 import hashlib
-import mmap
 import os
 import stat
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -28,12 +26,8 @@ READ_ATTEMPTS: Final = 5
 REREAD_PAUSE_S: Final = 0.001
 """The first pause before rereading metadata that changed. It doubles, to outlast a commit."""
 
-REUSED_BUFFER_BYTES: Final = 64 * 1024
-
 type Extent = tuple[int, int]
 """An offset and a length, in bytes."""
-
-_per_thread = threading.local()
 
 _OPEN_FLAGS: Final = os.O_CLOEXEC | os.O_NONBLOCK  # Without O_NONBLOCK, opening a FIFO would hang.
 _NO_DIRECT_IO_ERRNOS: Final = (errno.EINVAL, errno.EOPNOTSUPP)
@@ -74,19 +68,6 @@ def open_without_udev(path: str, flags: int) -> tuple[int, bool]:
             finally:
                 os.unlink(node)
     return open_direct(path, flags)
-
-
-def _aligned_buffer(length_bytes: int) -> memoryview:
-    """Return a buffer for O_DIRECT, which stays valid until this thread's next call.
-
-    Small buffers are reused, because mapping a buffer costs more than the I/O.
-    """
-    if length_bytes > REUSED_BUFFER_BYTES:
-        return memoryview(mmap.mmap(-1, length_bytes))
-    if not hasattr(_per_thread, "buffer"):
-        # MAP_PRIVATE keeps a forked child from sharing the buffer.
-        _per_thread.buffer = mmap.mmap(-1, REUSED_BUFFER_BYTES, mmap.MAP_PRIVATE)
-    return memoryview(_per_thread.buffer)[:length_bytes]
 
 
 def _device_error(location: errors.DeviceLocation, action: str, exc: OSError) -> errors.DeviceError:
@@ -252,19 +233,18 @@ class DeviceReader(_Device):
             return result
         self._read_ahead.clear()
         self._open_if_due()
-        parts = bytearray()
-        with _aligned_buffer(length_bytes) as buffer:
-            try:
-                if not self.uses_direct_io:
-                    os.posix_fadvise(self._fd, offset_bytes, length_bytes, os.POSIX_FADV_DONTNEED)
-                while len(parts) < length_bytes:
-                    done = disk_io.pread_into(self._fd, buffer, offset_bytes + len(parts))
-                    parts += buffer[:done]
-                    if done % BLOCK or not done:  # A short read means the end of an image file.
-                        break
-            except OSError as exc:
-                raise _device_error(location, "read", exc) from exc
-        return bytes(parts)
+        found = b""
+        try:
+            if not self.uses_direct_io:
+                os.posix_fadvise(self._fd, offset_bytes, length_bytes, os.POSIX_FADV_DONTNEED)
+            while len(found) < length_bytes:
+                part = disk_io.pread(self._fd, length_bytes - len(found), offset_bytes + len(found))
+                found += part
+                if len(part) % BLOCK or not part:  # A short read means the end of an image file.
+                    break
+        except OSError as exc:
+            raise _device_error(location, "read", exc) from exc
+        return found
 
 
 class DeviceWriter(_Device):
@@ -304,10 +284,8 @@ class DeviceWriter(_Device):
             raise ValueError(f"write of {len(data)} bytes at {offset_bytes} is not aligned")
         location = errors.DeviceLocation(self.path, offset_bytes)
         self._require_size(offset_bytes + len(data), location)
-        with mmap.mmap(-1, len(data)) as buffer:
-            buffer[:] = data
-            with memoryview(buffer) as view, write_in_flight():
-                self._write_all(view, offset_bytes, location, unit_bytes)
+        with write_in_flight():
+            self._write_all(memoryview(data), offset_bytes, location, unit_bytes)
 
     def _write_all(
         self, view: memoryview, offset_bytes: int, location: errors.DeviceLocation, unit_bytes: int
@@ -316,8 +294,7 @@ class DeviceWriter(_Device):
         while done < len(view):
             self._check_write_allowed()
             try:
-                with view[done:] as rest:
-                    step = disk_io.pwrite(self._fd, rest, offset_bytes + done)
+                step = disk_io.pwrite_unaligned(self._fd, view[done:], offset_bytes + done)
             except OSError as exc:
                 raise _device_error(location.offset_by(done), "write", exc) from exc
             if step % unit_bytes or not step:

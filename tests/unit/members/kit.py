@@ -25,6 +25,7 @@ from mdcluster.core.model.ids import (
 from mdcluster.core.model.reasons import Refusal
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.core.timing import Timing
+from mdcluster.host import syscalls
 from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.members.discovery.device_scan import identity_of
 from mdcluster.metadata import layout
@@ -169,3 +170,11 @@ class Host:
 
 def on_disk(path: str) -> OnDisk:
     return read_member(path)
+
+
+def give_block_size(monkeypatch, path, block_bytes):
+    def describe(fd, plain=syscalls.describe_disk):
+        identity, size_bytes, usual_bytes = plain(fd)
+        return identity, size_bytes, block_bytes if identity == identity_of(path) else usual_bytes
+
+    monkeypatch.setattr(syscalls, "describe_disk", describe)

@@ -243,8 +243,7 @@ async def test_each_node_refuses_a_disk_that_its_md_cannot_attach(tmp_path, monk
     host, *_ = await mirror(tmp_path)
     host.runs_array, new = True, kit.new_member(kit.image(tmp_path, "c"), 2, -1)
     ((device, nonce),) = await host.members.claims.write_nonces(2, ARRAY, (new,), True)
-    sizes = property(lambda reader: 8192 if reader.path == new.path else 512)
-    monkeypatch.setattr("mdcluster.metadata.device.DeviceReader.block_bytes", sizes)
+    kit.give_block_size(monkeypatch, new.path, 8192)
     found = await host.members.verifier.prepare([DeviceClaim(device, new.path, nonce)])
     assert "a running array cannot take it" in found.missing[0][1]
     with pytest.raises(RequestError, match="a running array cannot take it"):

@@ -12,7 +12,7 @@ from uuid import UUID
 
 import pytest
 
-from mdcluster.host import disk_io
+from mdcluster.host import disk_io, syscalls
 from mdcluster.members.adoption import plan_adoption, read_plain_member
 from mdcluster.members.disks import guest_areas
 from mdcluster.members.disks.guest_areas import AreaLostError, GuestAreaError
@@ -103,10 +103,10 @@ class PowerCut:
     def pwrite(self, fd, data, offset_bytes):
         if self.writes_left is None or self.writes_left > 0:
             self.writes_left = self.writes_left and self.writes_left - 1
-            return os.pwrite(fd, data, offset_bytes)
+            return syscalls.pwrite(fd, data, offset_bytes)
         for at in () if self.has_struck else range(0, len(data), 512):
             if self.rng.random() < 0.5:
-                os.pwrite(fd, data[at : at + 512], offset_bytes + at)
+                syscalls.pwrite(fd, data[at : at + 512], offset_bytes + at)
         self.has_struck = True
         raise OSError(errno.EIO, "the power is off")
 
@@ -117,7 +117,7 @@ class PowerCut:
 async def test_a_torn_write_leaves_each_guest_old_or_new(mirror, monkeypatch, seed):
     rng = random.Random(seed)
     cut, room_bytes = PowerCut(rng), (await mirror.areas.index(ARRAY)).room_bytes
-    monkeypatch.setattr(disk_io, "pwrite", cut.pwrite)
+    monkeypatch.setattr(disk_io, "pwrite_unaligned", cut.pwrite)
     sizes = (1, 4096, 9000, 90 * KIB, 170 * KIB, 260 * KIB)
     stored, cuts = {}, 0
     for _ in range(25):
@@ -238,14 +238,14 @@ async def test_nothing_is_written_after_the_lease_has_ended(mirror):
 
 async def test_a_hung_member_keeps_nobody_from_reading_the_other(mirror, monkeypatch):
     await mirror.write({A: b"blob"})
-    returned, read = threading.Event(), disk_io.pread_into
+    returned, read = threading.Event(), disk_io.pread
 
     def hanging_read(fd, *arguments):
         if os.readlink(f"/proc/self/fd/{fd}") == mirror.paths[0]:
             returned.wait()
         return read(fd, *arguments)
 
-    monkeypatch.setattr(disk_io, "pread_into", hanging_read)
+    monkeypatch.setattr(disk_io, "pread", hanging_read)
     monkeypatch.setattr(guest_areas, "SLOW_MEMBER_WAIT_S", 0.01)
     try:
         async with asyncio.timeout(kit.TIMING.probe_deadline_ms / 2000):

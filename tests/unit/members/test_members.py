@@ -704,8 +704,7 @@ async def test_a_new_member_with_larger_blocks_needs_force(
     """Larger blocks would hide a file system or partition table made for smaller blocks."""
     state = await host.create(kit.create_request(*pair, clean=True))
     new = kit.new_member(image(tmp_path, "c"), 2, -1)
-    sizes = property(lambda reader: 4096 if reader.path == new.path else 512)
-    monkeypatch.setattr("mdcluster.metadata.device.DeviceReader.block_bytes", sizes)
+    kit.give_block_size(monkeypatch, new.path, 4096)
     assert "a running array" in str(await host.members.claims.write_nonces(2, ARRAY, (new,), True))
     host.set_entry(kit.entry(replace(state, running=())))
     problem = str(await host.members.claims.write_nonces(2, ARRAY, (new,), False))

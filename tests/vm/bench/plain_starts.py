@@ -2,9 +2,11 @@
 
 The arrays are clean and idle, and lie on bare disks or on error gates. The second test host has
 systemd and udev, as in `many_failovers.py`, and also checks and mounts a file system on each.
+The first also times the return of a storage box.
 """
 
 import sys
+import time
 from collections.abc import Iterator, Sequence
 
 from tests.bench.figures import Figure
@@ -24,6 +26,13 @@ ln -s /dev/null /etc/udev/rules.d/64-md-raid-assembly.rules; udevadm control --r
 CREATE = (
     "mdadm -Cq /dev/md{n} -R -l1 -n2 --assume-clean --data-offset=2M -b internal /dev/mapper/d?-{n}"
 )
+FAIL_SECOND = """
+member=/dev/$(readlink rd1 | cut -c5-); echo $member >/run/member$n
+mdadm -q /dev/md$n --fail $member
+dd if=/dev/zero of=/dev/md$n bs=4k count=1 oflag=direct status=none
+mdadm -q /dev/md$n --remove $member
+""".strip()
+RE_ADD = "read member </run/member$n; mdadm -q /dev/md$n --re-add $member"
 
 
 def measure(run: RunOptions) -> Iterator[Round]:
@@ -43,6 +52,8 @@ def measure(run: RunOptions) -> Iterator[Round]:
                         found[f"{count}/{goal}/{kind}"] = _start_s(
                             guest, kind, count, mounts=mounts
                         )
+                if not mounts:
+                    found["re-added"] = _re_add_s(guest, counts[-1])
         yield found
 
 
@@ -54,11 +65,24 @@ def _start_s(guest: Guest, kind: str, count: int, *, mounts: bool) -> float:
     return float(guest.run(program, timeout_s=LIMIT_S).out)
 
 
+def _re_add_s(guest: Guest, count: int) -> float:
+    """Time the return of each running array's second member, which has missed one write."""
+    arrays = f"for n in $(seq 0 {count - 1}); do cd /sys/block/md$n/md"
+    guest.run(f"{arrays}; {FAIL_SECOND}; done", timeout_s=LIMIT_S)
+    began_s = time.monotonic()
+    guest.run(f"{arrays}; {RE_ADD}; done", timeout_s=LIMIT_S)
+    guest.run("while grep -q '_]\\|\\[_' /proc/mdstat; do sleep 0.1; done", timeout_s=LIMIT_S)
+    return time.monotonic() - began_s
+
+
 def table(rounds: Sequence[Round]) -> list[Figure]:
-    return [
-        median_row(f"{count} plain array(s)", f"{goal}, {kind}", numbers(rounds, key), "s")
+    rows = [
+        median_row(
+            f"{n} plain array(s)", f"{goal}, {kind}", numbers(rounds, f"{n}/{goal}/{kind}"), "s"
+        )
         for goal, counts in COUNTS.items()
-        for count in counts
+        for n in counts
         for kind in KINDS
-        if (key := f"{count}/{goal}/{kind}")
     ]
+    most = f"{COUNTS['started'][-1]} plain array(s)"
+    return [*rows, median_row(most, "re-added, gated", numbers(rounds, "re-added"), "s")]

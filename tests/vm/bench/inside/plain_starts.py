@@ -2,7 +2,8 @@
 
     plain_starts.py bare|gated COUNT [MOUNTS]
 
-Array N has the members /dev/mapper/d?-N. With MOUNTS, it is checked and mounted on MOUNTS + N.
+Array N has the members /dev/mapper/d?-N. With MOUNTS, it is checked, and systemd mounts it on
+MOUNTS + N once udev has announced it.
 """
 
 import os
@@ -30,7 +31,8 @@ def main(kind, count, mounts=""):
         members = map(gate_of, disks) if kind == "gated" else disks
         commands = [["mdadm", "--assemble", "--quiet", array, *members]]
         if mounts:
-            commands += [["fsck", "-a", "-T", array], ["mount", "-m", array, f"{mounts}{number}"]]
+            mount = ["systemd-mount", "--quiet", "--fsck=no", array, f"{mounts}{number}"]
+            commands += [["fsck", "-a", "-T", array], mount]
         for command in commands:
             subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
