@@ -600,6 +600,7 @@ class Node:
             self.disk_waits.on_applied(entry.state.uuid)
             self.departures.state_applied(entry.state)
             self.read_leases.on_applied(entry)
+            self.proposer.on_applied(entry.state.uuid)
             if self.config.spectator and self.replica.runs(entry.state):
                 # This node became a spectator while it was running the array as a voter.
                 self.departures.leave(entry.state.uuid, NO_VOTER, rejoin=Rejoin.WITH_VOTE)

@@ -45,6 +45,7 @@ class PendingProposal:
     retry_delay_ms: int = 0
     last_status: str = ""
     first_term: int = 0  # the term in which the proposal was first sent
+    is_deferred: bool = False  # the writer's answer to the latest attempt was to wait
 
 
 class Proposer:
@@ -121,6 +122,7 @@ class Proposer:
 
     def _send(self, proposal: str) -> None:
         pending = self.pending[proposal]
+        pending.is_deferred = False
         t = self._env.timing
         if self._env.now_ms < self._backoff_from_ms:
             pending.retry_delay_ms = 0
@@ -169,12 +171,21 @@ class Proposer:
         for proposal in list(self.pending):
             self._send(proposal)
 
+    def on_applied(self, array: str) -> None:
+        """Resend the array's deferred starts, as the commit may have ended its previous owner."""
+        for proposal, pending in list(self.pending.items()):
+            start = pending.changes[-1]
+            if pending.is_deferred and isinstance(start, StartArray) and start.array == array:
+                pending.retry_delay_ms = 0
+                self._send(proposal)
+
     def on_reply(self, msg: ProposeReply) -> None:
         if msg.proposal not in self.pending:
             return
         if msg.state == ReplyState.REFUSED and msg.term < self._term():
             return  # the refusal is from an old term, and the next writer may commit the proposal
         if msg.state == ReplyState.WAITING:
+            self.pending[msg.proposal].is_deferred = True
             self._report_waiting(msg.proposal, msg.text)
         elif msg.state == ReplyState.REFUSED:
             why = refusal_texts.parse_refusal(msg.code, msg.text, from_wire(msg.cures))

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from mdcluster.core.liveness.write_grace import WriteGrace, is_steady
+from mdcluster.core.local.proposer import Proposer
 from mdcluster.core.local.read_pinning import ReadPinning
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.writer import auto_re_add, pacer
@@ -118,6 +119,11 @@ BUGS = {
         *(start_progress, "BUSY_MAX_MS", FOREVER_MS),
         "many-failovers-before-syncs",
         "expect saw a: StartSync r0",
+    ),
+    "a_waiting_activation_sleeps_through_the_fence": (
+        *(Proposer, "on_applied", lambda *_: None),
+        "exclusive-waiting-activation",
+        "expect runs r0 a",
     ),
     "unowned_arrays_compete_with_starts": (
         *(Reconciler, "yields_to_starts", lambda *_: False),
