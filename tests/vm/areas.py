@@ -69,7 +69,7 @@ AREAS = {
         "test_upgrade.py::test_rolling_upgrade_under_a_mounted_array[6.12]",
     ),
     "neighbours": Area(
-        "ocfs2 on_top pacemaker libvirt machines guests pool spread sealing_key",
+        "ocfs2 on_top pacemaker libvirt machines migration_tls guests pool spread sealing_key",
         "test_ocfs2.py::test_survivors_stay_up[6.12-agent]",
     ),
 }

@@ -86,6 +86,30 @@ def test_udev_and_lvm_leave_error_gates_alone(lab):
     assert cluster.stop("node1") == 0
 
 
+def test_the_rule_for_gates_sets_the_flags_of_their_cookie_without_dmsetup(lab):
+    def restart_array(log):
+        """Return the flags of a new gate, and whether udev has seen a cookie."""
+        shell(node, "udevadm settle; mdcadm --stop /dev/md/data; udevadm settle")
+        node.spawn("monitor-" + log, f"exec stdbuf -oL udevadm monitor --udev -p >/tmp/{log}")
+        cluster.until(lambda: node.run(f"test -s /tmp/{log}", check=False).ok, "udevadm listens")
+        shell(node, "mdcadm --assemble data; udevadm settle")
+        minor = node.run(f"dmsetup info -co minor --noheadings {gates.gate_name(node, 'd1')}").out
+        info = node.run(f"udevadm info -q property /dev/dm-{minor.strip()}").lines
+        flags = {line for line in info if "_FLAG=" in line or "ID_FS" in line}
+        return flags, "DM_COOKIE" in node.read_text(f"/tmp/{log}")
+
+    lab.reset()
+    node, cluster = lab["node1"], VmCluster(lab, "")
+    cluster.start_all()
+    cluster.create("data", "d1", "d2", options="--assume-clean")
+    flags, has_cookie = restart_array("without")
+    assert has_cookie and "DM_UDEV_DISABLE_DISK_RULES_FLAG=1" in flags
+    rule = RULES.with_name("09-mdcluster-gates.rules")
+    node.run(f"cp {rule} /etc/udev/rules.d/; udevadm control -R")
+    assert restart_array("with") == (flags, False)
+    assert cluster.stop("node1") == 0
+
+
 def test_only_a_change_of_a_members_identity_wakes_udev(lab):
     lab.reset()
     node, cluster = lab["node1"], VmCluster(lab, "")

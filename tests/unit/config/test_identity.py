@@ -70,7 +70,7 @@ def test_every_changed_byte_is_noticed(tmp_path: Path) -> None:
 
 @given(st.one_of(st.binary(max_size=600), st.uuids().map(lambda u: f"{u}\n".encode())))
 def test_arbitrary_content_is_refused(data: bytes) -> None:
-    with pytest.raises(IdentityError, match="restore only that file"):
+    with pytest.raises(IdentityError, match=r"restore only that file|the version that wrote it"):
         identity._parse(Path("/s/node"), data)
 
 

@@ -32,7 +32,7 @@ def watched(monkeypatch):
     """Yield a function that adds arrays to a sentinel. Write kernel messages to `watched.log`."""
     monkeypatch.setattr(poll_thread, "POLL_MS", 1)
     monkeypatch.setattr(poll_thread, "ROUND_ROBIN_BATCH_SIZE", 0)
-    log, feed = os.pipe2(os.O_NONBLOCK)
+    log, feed = os.pipe2(os.O_NONBLOCK | os.O_DIRECT)  # Each read gives one record, as in kmsg.
     init, one, added = poll_thread._Poller.__init__, poll_thread.PollThread(), []
 
     def with_log(poller, *args):
