@@ -66,7 +66,9 @@ class PeriodicCheck[Input, Result]:
 
     async def _run_part(self, part: Callable[[], Awaitable[Result]]) -> None:
         with suppress(Exception):  # The whole check would meet the same error, and logs it.
-            if not (await part() or self.result):
+            found = await part()
+            self.result = self.result or found  # The caller may not wait for the whole check.
+            if not self.result:
                 return
         await asyncio.wait([self.start()])
 

@@ -44,14 +44,10 @@ def is_error_gate(device: Path) -> bool:
 
 
 def write_cache_mode(device: Path) -> str:
-    """Return "write back" or "write through"."""
-    file = write_cache_file(device)
-    return read_attribute(file.parent, file.name)
-
-
-def write_cache_file(device: Path) -> Path:
-    """A partition has the cache mode of its disk."""
-    return (device / ".." if read_attribute(device, "partition") else device) / "queue/write_cache"
+    """Return "write back" or "write through". A partition has the cache mode of its disk."""
+    return read_attribute(
+        device / ".." if read_attribute(device, "partition") else device, "queue/write_cache"
+    )
 
 
 def partitions_and_holders(device: Path) -> set[str]:

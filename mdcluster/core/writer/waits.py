@@ -146,11 +146,12 @@ class WriterWaits:
         if not (kind := due_sync(state)):
             return
         sync = sync_label(kind)
-        if state.is_started_on(self._env.me.node):
-            if self._reconciler.yields_to_starts(state):
-                text = f"a {sync} is queued: {self._env.name} is starting arrays or failovers"
-                ends = "those have started, or after two minutes"
-                yield Wait(state.uuid, WaitCause.SYNC, text, (self._env.name,), ends)
+        if state.running and self._reconciler.yields_to_starts(state):
+            text = f"a {sync} is queued: {self._env.name} is starting arrays or failovers"
+            ends = "those have started, or after two minutes"
+            yield Wait(state.uuid, WaitCause.SYNC, text, (self._env.name,), ends)
+        elif state.is_started_on(self._env.me.node):
+            return
         elif names := tuple(
             sorted(self._env.name_of(incarnation.node) for incarnation in state.running)
         ):

@@ -53,6 +53,7 @@ class Handover:
         self._host, self._commands, self._keeper, self._volumes = host, commands, keeper, volumes
         self._virsh, self._processes = self._libvirt = libvirt
         self._percents: dict[str, int] = {}  # of the guests that are under way
+        self._peers_without_tls: set[str] = set()
 
     @property
     def _saved(self) -> DutyProgress:
@@ -142,6 +143,7 @@ class Handover:
         if outlook.obstacle:
             found = [GuestObstacle(guest, outlook.obstacle) for guest in guests]
         self._hold_back(*found)
+        self._peers_without_tls.clear()
         send = partial(self._send, assignment=assignment, guests=guests)
         await side_by_side(send, guests, await self._bound() if assignment.share else 1)
 
@@ -194,7 +196,14 @@ class Handover:
             return self._is_moving(guest, assignment_of(self._host, self._keeper))
 
         route = guest, self._saved.peer
-        return GuestMigration(self._host.now_ms, self._commands, self._libvirt, route, may_resume)
+        return GuestMigration(
+            self._host.now_ms,
+            self._commands,
+            self._libvirt,
+            route,
+            may_resume,
+            self._peers_without_tls,
+        )
 
     def _save_transit(self, guests: Sequence[str], **changes: object) -> None:
         first, *more = guests or [""]

@@ -376,7 +376,6 @@ class Guests(ServicePart):
                 if lack:
                     raise GuestError(lack)
                 self._booting[guest] = bundle.domain
-            await self._volumes.prepare(bundle.domain)
             is_wanted = self._known.get(guest, known).state is GuestState.UNSTARTED
             if not (is_wanted and self._host.lease_left_ms() > 0 and self._permit(known)):
                 return
@@ -398,6 +397,7 @@ class Guests(ServicePart):
             raise GuestError(refusal)
         if seen is GuestCondition.PANICKED:
             await self._virsh.destroy(known.name)
+        await self._volumes.prepare(bundle.domain)  # A guest that fails here takes no memory.
         return bundle
 
     async def _boot(self, guest: str, bundle: Bundle) -> None:

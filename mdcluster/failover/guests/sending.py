@@ -116,15 +116,19 @@ class GuestMigration:
         libvirt: tuple[Virsh, QemuWatch],
         route: tuple[str, str],
         may_resume: Callable[[], bool],
+        peers_without_tls: set[str] | None = None,
     ) -> None:
         """`route` is the guest's name and the target node's name.
 
         `may_resume` tells whether the guest may still be resumed on the target. It must return
         False once the move has ended, since this host may then start the guest.
+
+        The migrations of one move share `peers_without_tls`, as a failure of TLS can take minutes.
         """
         self._now_ms, self._commands, self._may_resume = now_ms, commands, may_resume
         self._virsh, self._processes = libvirt
         self._guest, self._peer = route
+        self._peers_without_tls = set() if peers_without_tls is None else peers_without_tls
         self._there = Virsh(commands.run, self._virsh.program, uri_of(self._peer))
         self._uuid = ""  # It is looked up before the migration, to keep the guest's pause short.
 
@@ -145,12 +149,13 @@ class GuestMigration:
             return MigrationResult(Place.HERE, f"{self._guest} did not migrate: {refusal}")
         options = options if is_transient else ("--persistent", *options)
         chosen = await transport.choose(self._commands.run, self._processes.files, self._peer)
-        if chosen is Transport.TLS:
+        if chosen is Transport.TLS and self._peer not in self._peers_without_tls:
             log.info("guest %s: its memory goes over TLS", self._guest)
             result = await self._send(is_wanted, on_progress, (*chosen.value, *options))
             if result.place is Place.THERE or not (await self._may_repeat() and is_wanted()):
                 return result
             log.warning("TLS has failed, so ssh is tried: %s", result.error)
+            self._peers_without_tls.add(self._peer)
         return await self._send(is_wanted, on_progress, (*Transport.TUNNEL.value, *options))
 
     async def _may_repeat(self) -> bool:

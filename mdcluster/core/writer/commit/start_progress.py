@@ -58,15 +58,14 @@ class StartProgress:
 
     def is_writer_busy(self) -> bool:
         """Return whether this node is starting several arrays or failovers, and has not been at it
-        for too long. That time begins anew if nobody has asked for a while."""
+        for too long. The reconciler asks after each commit, so it sees when those starts begin."""
         now_ms = self._env.now_ms
         if self._looked_ms != now_ms:  # One look serves all the arrays of a step.
             starts = {*self._arrays_to_start(self._env.me), *self._own_starting_failovers()}
             starts.update(self._own_proposed_starts())
-            is_stale = self._looked_ms is None or now_ms - self._looked_ms > GAP_MAX_MS
             if len(starts) < 2:
                 self._busy_since_ms = None
-            elif self._busy_since_ms is None or is_stale:
+            elif self._busy_since_ms is None:
                 self._busy_since_ms = now_ms
             self._looked_ms = now_ms
         return self._busy_since_ms is not None and now_ms - self._busy_since_ms < BUSY_MAX_MS

@@ -1,8 +1,7 @@
 """Detection of members whose cache flushes fail, and of error gates that drop flushes.
 
 md discards the result of a flush (md.c, md_end_flush). The daemon therefore periodically flushes
-every member that was written since its last flush. Linux sends no flush to a disk that it takes for
-write-through (blk-core.c, submit_bio_noacct), so such a member is left out.
+every member that was written since its last flush.
 """
 
 import asyncio
@@ -12,11 +11,9 @@ import threading
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from mdcluster.core.model.ids import ARRAYS_MAX, ArrayId, DeviceId
-from mdcluster.host import blockdev
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.attached_member import AttachedMember, flush_disk, status_of
 from mdcluster.md.kernel.linux.sysfs import READ_BYTES_MAX
@@ -116,55 +113,40 @@ def _in_use(member: AttachedMember) -> bool:
 
 
 class _WriteCounters:
-    """The members' counts of written sectors. The sysfs files stay open, to save CPU time."""
+    """The members' counts of written sectors. Each `stat` file stays open, to save CPU time."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._fds: dict[AttachedMember, dict[Callable[[AttachedMember], Path], int]] = {}
+        self._fds: dict[AttachedMember, int] = {}
         self._last_readings: dict[AttachedMember, tuple[bytes, int | None]] = {}
 
     def read(self, members: Collection[AttachedMember]) -> dict[AttachedMember, int | None]:
-        """Return the sectors written to each member that takes flushes, or None if the kernel does
-        not count them."""
-        written, present = {}, set()
+        """Return the sectors written to each member, or None if the kernel does not count them."""
+        written = {}
         with self._lock:
             for member in members:
                 with suppress(OSError, DriverError):  # The member is being removed.
-                    if self._read(member, _cache_mode_file) != b"write through\n":
-                        written[member] = self._sectors_written(member)
-                    present.add(member)
-            for member in self._fds.keys() - present:
-                for fd in self._fds.pop(member).values():
-                    os.close(fd)
+                    written[member] = self._sectors_written(member)
+            for member in self._fds.keys() - written:
+                os.close(self._fds.pop(member))
                 self._last_readings.pop(member, None)
         return written
 
-    def _read(self, member: AttachedMember, file: Callable[[AttachedMember], Path]) -> bytes | None:
-        fds = self._fds.setdefault(member, {})
-        if file not in fds:
+    def _sectors_written(self, member: AttachedMember) -> int | None:
+        if member not in self._fds:
             try:
-                fds[file] = os.open(file(member), os.O_RDONLY | os.O_CLOEXEC)
+                self._fds[member] = os.open(
+                    member.dir.block_dir / "stat", os.O_RDONLY | os.O_CLOEXEC
+                )
             except FileNotFoundError:
                 return None
-        return os.pread(fds[file], READ_BYTES_MAX, 0)
-
-    def _sectors_written(self, member: AttachedMember) -> int | None:
-        if (text := self._read(member, _stat_file)) is None:
-            return None
+        text = os.pread(self._fds[member], READ_BYTES_MAX, 0)
         if member not in self._last_readings or self._last_readings[member][0] != text:
             self._last_readings[member] = (
                 text,
                 member.dir.sectors_written if member.dir.has_iostats else None,
             )
         return self._last_readings[member][1]
-
-
-def _stat_file(member: AttachedMember) -> Path:
-    return member.dir.block_dir / "stat"
-
-
-def _cache_mode_file(member: AttachedMember) -> Path:
-    return blockdev.write_cache_file(blockdev.SYS / "dev/block/{}:{}".format(*member.disk_number))
 
 
 def _flush(member: AttachedMember) -> str | None:

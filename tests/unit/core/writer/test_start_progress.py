@@ -90,8 +90,7 @@ def test_the_writer_is_busy_until_its_last_start_but_one():
     assert starts.acknowledge(1) and not starts.is_busy_after(1)
 
 
-def test_starts_that_hang_delay_each_asker_for_a_limited_time():
+def test_starts_that_hang_count_for_a_limited_time():
     starts, asks = Starts(2), BUSY_MAX_MS // 1000
-    for _ in range(2):
-        assert [starts.is_busy_after(1000) for _ in range(asks + 9)] == asks * [True] + 9 * [False]
-        starts.env.now_ms += GAP_MAX_MS
+    assert [starts.is_busy_after(1000) for _ in range(asks + 9)] == asks * [True] + 9 * [False]
+    assert not starts.is_busy_after(2 * GAP_MAX_MS)

@@ -26,6 +26,21 @@ async def test_a_part_of_a_check_leads_to_the_whole_only_with_a_defect(known, fo
     assert (whole.await_count, check.result) == (whole_runs, ())
 
 
+async def test_a_defect_that_a_part_finds_is_known_before_the_whole_check_ends():
+    has_begun = asyncio.Event()
+
+    async def whole(_):
+        has_begun.set()
+        await asyncio.Future()
+
+    check = PeriodicCheck(lambda: 0, whole)
+    check.result = ()
+    check.start_part(AsyncMock(return_value=("new",)))
+    await asyncio.wait_for(has_begun.wait(), TIMEOUT_S)
+    assert check.result == ("new",)
+    check.close()
+
+
 @pytest.fixture
 def standby(monkeypatch):
     """Return a real `FactFinder` and `Inspector` on a host that may take over one pool."""

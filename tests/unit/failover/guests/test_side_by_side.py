@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from mdcluster.failover.guests import bounds
+from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.virsh import Virsh
 from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.parts.part import PartError
@@ -17,7 +18,7 @@ UNORDERED = SPEC._replace(guests=(), libvirt=True)
 
 @pytest.mark.parametrize(
     ("cpus", "link_mbit", "starts", "migrations"),
-    [(2, 10_000, 4, 2), (8, 10_000, 8, 4), (64, 1000, 16, 2), (64, -1, 16, 2), (64, 25_000, 16, 8)],
+    [(2, 10_000, 4, 2), (6, 10_000, 6, 3), (64, 1000, 16, 2), (64, -1, 16, 2), (64, 25_000, 16, 4)],
 )
 def test_the_bounds_follow_the_host(host, cpus, link_mbit, starts, migrations):
     host.set_hardware(cpus=cpus, link_mbit=link_mbit)
@@ -41,6 +42,21 @@ async def test_a_takeover_defines_the_guests_side_by_side(hosts):
     with patch.object(Virsh, "define", together):
         assert await part.is_up()
     assert b.running() == ["db", "web"]
+
+
+async def test_a_guest_without_its_volume_takes_no_memory_from_the_next(host):
+    async def prepare(_, domain):
+        await asyncio.sleep(0.05)
+        if domain.name == host.progress.pool[0]:
+            raise GuestError("the volume vg/x does not exist")
+
+    host.define_all()
+    host.set_memory(mib=100)
+    part = host.own()
+    host.progress = host.progress._replace(job=host.progress.job._replace(spec=UNORDERED))
+    with patch.object(GuestVolumes, "prepare", prepare):
+        await part.is_up()
+    assert host.running() == [host.progress.pool[1]]
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,10 @@
 """The choice between ssh and TLS for a guest's memory, on a mock of libvirt."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 
+from mdcluster.failover.guests import transport
 from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.transport import asks_for_tls
 from mdcluster.failover.guests.unmanaged import UnmanagedMigration
@@ -54,6 +57,21 @@ async def test_a_failure_of_tls_leaves_the_tunnel(hosts, caplog):
     assert await migrate(a) == {"tunnelled"}
     assert b.running() == ["web"] and not b.is_paused("web")
     assert "certificate has expired" in caplog.text
+
+
+async def test_the_next_guest_of_a_move_does_not_try_tls_again(hosts, caplog, monkeypatch):
+    a, b = hosts
+    monkeypatch.setattr(transport, "choose", AsyncMock(return_value=transport.Transport.TLS))
+    a.switch("bad-certificate")
+    a.define_all()
+    without_tls = set()
+    for guest in ("db", "web"):
+        a.virsh("start", guest)
+        sender = UnmanagedMigration(a.commands, a.files, str(a.program), guest, "b")
+        sender._sender._peers_without_tls = without_tls
+        await sender.run(lambda: True, print)
+    assert b.running() == ["db", "web"]
+    assert caplog.text.count("TLS has failed") == 1
 
 
 async def test_a_migration_that_has_left_a_copy_is_not_repeated(hosts):

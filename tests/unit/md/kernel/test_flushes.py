@@ -18,7 +18,7 @@ from tests.unit.limits import LIMIT_S
 
 async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_path, monkeypatch):
     members = {}
-    for name in ("hangs", "idle", "uncounted", "faulty", "cacheless", "good", "bad"):
+    for name in ("hangs", "idle", "uncounted", "faulty", "good", "bad"):
         (tmp_path / name).touch()
         entry = SimpleNamespace(device=name, role=0)
         written = 0 if name in ("idle", "uncounted") else 8
@@ -30,9 +30,6 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
         (counters.block_dir / "stat").write_text(str(written))
         path = str(tmp_path / name)
         members[name] = AttachedMember(entry, path, (0, 0), counters, True, failed=name == "faulty")
-        mode = "through" if name == "cacheless" else "back"
-        (tmp_path / f"{name}.mode").write_text(f"write {mode}\n")
-    monkeypatch.setattr(flush_monitor, "_cache_mode_file", lambda one: f"{one.path}.mode")
     array = SimpleNamespace(
         table=SimpleNamespace(members=members),
         md=SimpleNamespace(read_only=False, state=SimpleNamespace(uuid="r")),
