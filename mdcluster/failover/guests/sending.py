@@ -116,7 +116,7 @@ class GuestMigration:
         libvirt: tuple[Virsh, QemuWatch],
         route: tuple[str, str],
         may_resume: Callable[[], bool],
-        peers_without_tls: set[str] | None = None,
+        peers_without_tls: set[str],
     ) -> None:
         """`route` is the guest's name and the target node's name.
 
@@ -128,7 +128,7 @@ class GuestMigration:
         self._now_ms, self._commands, self._may_resume = now_ms, commands, may_resume
         self._virsh, self._processes = libvirt
         self._guest, self._peer = route
-        self._peers_without_tls = set() if peers_without_tls is None else peers_without_tls
+        self._peers_without_tls = peers_without_tls
         self._there = Virsh(commands.run, self._virsh.program, uri_of(self._peer))
         self._uuid = ""  # It is looked up before the migration, to keep the guest's pause short.
 

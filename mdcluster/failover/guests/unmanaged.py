@@ -56,7 +56,9 @@ class UnmanagedMigration:
         self._there = Virsh(commands.run, virsh_program, uri_of(node))
         libvirt = self._here, QemuWatch(files)
         # The target has the guest's arrays by then, so no other host can have started the guest.
-        self._sender = GuestMigration(_now_ms, commands, libvirt, (guest, node), lambda: True)
+        self._sender = GuestMigration(
+            _now_ms, commands, libvirt, (guest, node), lambda: True, set()
+        )
 
     async def check(self) -> None:
         """Raise `GuestError` if the migration cannot begin. This changes nothing."""

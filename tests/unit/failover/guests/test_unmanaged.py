@@ -62,7 +62,7 @@ async def test_a_copy_that_cannot_be_removed_is_never_resumed(hosts):
 async def test_a_failed_migration_leaves_a_backup_running(host):
     host.switch("web.backup")
     libvirt = host.wrapper, QemuWatch(host.files)
-    sender = GuestMigration(lambda: 0, host.commands, libvirt, ("web", "b"), lambda: True)
+    sender = GuestMigration(lambda: 0, host.commands, libvirt, ("web", "b"), lambda: True, set())
     assert "state change lock" in (await sender.run(lambda: True, print)).error
     assert await sender.run(lambda: False, print) == (Place.HERE, "")
     assert await sender.job() is GuestJob.BACKUP
@@ -87,6 +87,6 @@ async def test_a_restarted_sender_finds_a_transient_guest_that_libvirt_has_forgo
     a.virsh("undefine", "web", "--keep-nvram")
     a.virsh(*words)
     libvirt = a.wrapper, QemuWatch(a.files)
-    sender = GuestMigration(lambda: 0, a.commands, libvirt, ("web", "b"), lambda: True)
+    sender = GuestMigration(lambda: 0, a.commands, libvirt, ("web", "b"), lambda: True, set())
     assert await sender.recover() == (place, "")
     assert any(x.is_running for x in (await b.wrapper.states()).values()) == (place is Place.THERE)
