@@ -141,7 +141,10 @@ class ForecastMonitor:
             await self.exchange.renew_some(before.alive, _RENEWAL_WAIT_S, key)
             after = self.situation()
             return after is not None and after.alive == before.alive and scopes.is_plain(after)
-        if not (bystanders := await compute(before, partial(scopes.bystanders, before))):
+        bystanders = await compute(before, partial(scopes.bystanders, before))
+        config, _ = self._settings()
+        bystanders -= {config.name}  # An administrator who asks here may just have changed it.
+        if not bystanders:
             return False
         await asyncio.gather(
             self.exchange.renew(before.alive - bystanders, _RENEWAL_WAIT_S),

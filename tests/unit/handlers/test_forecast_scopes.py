@@ -65,18 +65,19 @@ class Checks:
 
 
 class Nodes:
-    """Real exchanges on all nodes, and the monitor of a."""
+    """Real exchanges on all nodes, and the monitor of the one that is asked."""
 
-    def __init__(self, situation):
+    def __init__(self, situation, asked="a"):
         self.checks = {name: Checks(facts) for name, facts in situation.facts.items()}
         self.calls, self._situation = {}, situation
-        exchange, *_ = [self._exchange(name) for name in NAMES]
+        exchange = {name: self._exchange(name) for name in NAMES}[asked]
         self._node = SimpleNamespace(
-            runtime=SimpleNamespace(remote_calls=self.calls["a"]),
+            runtime=SimpleNamespace(remote_calls=self.calls[asked]),
             view_without_waits=lambda: situation,
             array=self._array,
         )
-        self._monitor = watching = monitor.ForecastMonitor(self._node, exchange, None)
+        settings = SimpleNamespace(name=asked), None
+        self._monitor = watching = monitor.ForecastMonitor(self._node, exchange, lambda: settings)
         watching.situation = watching.situation_for_review = self._now
         watching.words = lambda x: Words(x, SimpleNamespace(cluster=x.cluster), {})
 
@@ -110,6 +111,10 @@ class Nodes:
 
 async def test_only_the_owner_and_its_successor_check_the_failovers():
     assert await Nodes(five_nodes()).what_if() == ALL | dict.fromkeys("cde", (None,))
+
+
+async def test_the_node_that_is_asked_checks_everything():
+    assert await Nodes(five_nodes(), "c").what_if() == ALL | dict.fromkeys("de", (None,))
 
 
 @pytest.mark.parametrize("args", [{"array": KEY}, {"name": KEY}])

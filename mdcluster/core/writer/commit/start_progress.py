@@ -13,8 +13,8 @@ from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import StartArray
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import Mode, Stage
-from mdcluster.core.model.ids import ZERO_VERSION, CommitVersion, Incarnation
-from mdcluster.core.writer.commit.evaluation import committed_cluster, committed_state
+from mdcluster.core.model.ids import CLUSTER_KEY, ZERO_VERSION, CommitVersion, Incarnation
+from mdcluster.core.writer.commit.evaluation import committed_state
 from mdcluster.core.writer.commit.pipeline import Pipeline
 
 GAP_MAX_MS: Final = 5000
@@ -84,7 +84,8 @@ class StartProgress:
 
     def _own_starting_failovers(self) -> Iterator[str]:
         """Yield the first array of each failover that has it here, but no services yet."""
-        for failover in committed_cluster(self._pipelines).failovers:
+        cluster = committed_state(self._pipelines[CLUSTER_KEY])  # A new writer has none yet.
+        for failover in cluster.failovers if isinstance(cluster, ClusterState) else ():
             stage = failover.ownership.stage if failover.ownership else Stage.STARTING
             if stage is Stage.STARTING and failover.mode is Mode.AUTOMATIC:
                 pipeline = self._pipelines.get(failover.key)
