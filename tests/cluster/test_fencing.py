@@ -78,7 +78,13 @@ def test_a_node_that_answers_while_it_is_switched_off(cluster: TracedCluster, ag
     assert f"{victim.name} is kept out" in why(writer)
     slow.unlink()
     victim.wait_exit()
-    assert "agent: fence_process has switched" in writer.until_event("node_fenced")["how"]
+
+    def fence() -> dict | None:
+        """With only two nodes left, a busy machine can cost the writer its role."""
+        lines = (line for daemon in cluster.live_daemons for line in daemon.log_lines)
+        return next((line for line in lines if line["event"] == "node_fenced"), None)
+
+    assert "agent: fence_process has switched" in cluster.until(fence, "it is fenced")["how"]
     history = run_mdcadm(writer, "--history").stdout
     assert "fence_process is switching it off" in history and "exit code 0" in history
 

@@ -271,6 +271,12 @@ def test_qemu_nbd_dies_with_its_parent_and_the_next_server_cleans_up(cluster):
         assert qemu_io(server, "write 0 4k", TIMEOUT_S)
 
 
+def holds_writes(node):
+    """A node that has just become the writer, as for a sync, writes for a while after its lease."""
+    history = (node.state_dir / "history").read_text()
+    return history.rfind('"io_held"') > history.rfind('"io_resumed"')
+
+
 def test_a_clean_daemon_stop_gives_the_client_no_error(cluster):
     """Without an I/O lease, the write waits in the daemon, so it is in flight during the stop."""
     node = follower(cluster)
@@ -285,7 +291,7 @@ def test_a_clean_daemon_stop_gives_the_client_no_error(cluster):
             assert client.stdout.read(9) == b"qemu-io> "
             for daemon in others:
                 daemon.freeze()
-            cluster.until(lambda: node.status().io_lease_ms_left == 0, "the lease has expired")
+            cluster.until(lambda: holds_writes(node), "the lease has expired")
             client.stdin.write(b"write -P 5 0 4k\n")
             assert not select.select([client.stdout], [], [], 0.3)[0]
             assert node.stop() == 0
