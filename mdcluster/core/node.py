@@ -576,7 +576,8 @@ class Node:
         else:
             self._apply_retry_ms.pop(ev.key, None)
         writer = self.known_writer()
-        if writer is not None:
+        # A reported failure ends this node's extra time, which a newer commit may still need.
+        if writer is not None and not (ev.problem and self.replica.is_superseded(ev)):
             # Even a failed apply has closed the gates of the members that the commit drops.
             is_isolated = ev.problem and self.config.path_retry_ms is not None
             self.replica.send_apply_ack(

@@ -244,6 +244,10 @@ class Replica:
     def entry_being_applied(self, key: str) -> Entry | None:
         return self._applying.get(key)
 
+    def is_superseded(self, ev: Applied) -> bool:
+        entry = self._applying.get(ev.key)
+        return entry is not None and entry.version > ev.version
+
     def apply_again(self, entry: Entry) -> None:
         self._applying[entry.key] = entry
         self._begin_apply(entry)

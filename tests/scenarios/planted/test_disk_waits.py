@@ -6,6 +6,7 @@ import pytest
 
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.disk_waits import DiskWaits
+from mdcluster.core.local.replica import Replica
 from mdcluster.core.model.changes import AddMember
 from mdcluster.core.rules import policy
 from mdcluster.core.writer.commit.apply_progress import ApplyProgress
@@ -53,6 +54,12 @@ BUGS = {
         "_report",
         lambda *_: None,
         "apply-last-copy-waits",
+    ),
+    "the failure of a superseded commit is reported": (
+        Replica,
+        "is_superseded",
+        lambda *_: False,
+        "apply-superseded-fails",
     ),
     "a node without storage stays listed": (
         DiskWaits,
