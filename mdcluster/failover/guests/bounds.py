@@ -13,8 +13,10 @@ STARTS_MAX: Final = 16
 """Each start takes one of libvirtd's 20 workers, and other calls need some too."""
 MIGRATIONS_MIN: Final = 2
 """One guest can use the link while the other's QEMU starts or ends."""
-MIGRATIONS_MAX: Final = 4
-"""Each opens two ssh connections at once, and sshd drops some beyond ten (its `MaxStartups`)."""
+MIGRATIONS_MAX: Final = 8
+LOGINS_MAX: Final = 4
+"""The migrations that may be connecting at once. Each opens two ssh connections, and sshd drops
+some if more than ten have yet to log in (its `MaxStartups`)."""
 CPUS_PER_MIGRATION: Final = 2
 MBIT_PER_MIGRATION: Final = 1250
 """Migrations share the link, and QEMU slows down each guest that changes its memory faster."""

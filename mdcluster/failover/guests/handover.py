@@ -54,6 +54,7 @@ class Handover:
         self._virsh, self._processes = self._libvirt = libvirt
         self._percents: dict[str, int] = {}  # of the guests that are under way
         self._peers_without_tls: set[str] = set()
+        self._logins = asyncio.Semaphore(bounds.LOGINS_MAX)
 
     @property
     def _saved(self) -> DutyProgress:
@@ -118,7 +119,7 @@ class Handover:
                 result = result._replace(error=f"the migration of {guest} was interrupted")
             self._end_migration(guest, result)
 
-        await side_by_side(recover, self._saved.in_transit, bounds.MIGRATIONS_MAX)
+        await side_by_side(recover, self._saved.in_transit, bounds.LOGINS_MAX)
         save_duty(
             self._keeper,
             step="",
@@ -156,8 +157,16 @@ class Handover:
         return bounds.MIGRATIONS_MIN
 
     async def _send(self, guest: str, assignment: Assignment, guests: Sequence[str]) -> None:
-        if not (guest in self.due(assignment) and self._is_wanted(guest)):
-            return
+        await self._logins.acquire()
+        login = asyncio.create_task(self._migration(guest).until_copying())
+        login.add_done_callback(lambda _: self._logins.release())
+        try:
+            if guest in self.due(assignment) and self._is_wanted(guest):
+                await self._migrate(guest, assignment, guests)
+        finally:
+            login.cancel()
+
+    async def _migrate(self, guest: str, assignment: Assignment, guests: Sequence[str]) -> None:
         self._save_transit((*self._saved.in_transit, guest), peer=assignment.peer)
         log.info("guest %s: migrating to %s", guest, assignment.peer)
         migration, show = self._migration(guest), partial(self._show_progress, guests, guest)

@@ -28,6 +28,7 @@ log = logging.getLogger("mdcluster.daemon")
 
 POLL_S: Final = 0.2
 ABORT_PERIOD_S: Final = 1.0
+LOGIN_POLL_S: Final = 1.0
 PROGRESS_PERIOD_S: Final = 5.0
 """The time between two reports of a migration's progress. It is long, because the cluster commits
 each new percentage."""
@@ -157,6 +158,14 @@ class GuestMigration:
             log.warning("TLS has failed, so ssh is tried: %s", result.error)
             self._peers_without_tls.add(self._peer)
         return await self._send(is_wanted, on_progress, (*Transport.TUNNEL.value, *options))
+
+    async def until_copying(self) -> None:
+        """Return once the guest's memory is being sent, which shows that ssh has logged in."""
+        while True:
+            await asyncio.sleep(LOGIN_POLL_S)
+            with suppress(VirshError):
+                if _DATA.search(await self._job_info()):
+                    return
 
     async def _may_repeat(self) -> bool:
         with suppress(VirshError):

@@ -7,11 +7,12 @@ import pytest
 
 from mdcluster.core.model.failover import Duty
 from mdcluster.core.model.places import Share
-from mdcluster.failover.guests import memory, pool, power
+from mdcluster.failover.guests import bounds, memory, pool, power
 from mdcluster.failover.guests.bundles import expanded
 from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.permits import Permits
 from mdcluster.failover.guests.reactions import facts_of, statuses_of
+from mdcluster.failover.guests.virsh import Virsh
 from mdcluster.failover.model.guests import GuestObstacle, PowerRequest
 from mdcluster.failover.model.records import ListedGuest
 from tests.support.failover_rig import until
@@ -159,6 +160,33 @@ async def test_the_progress_counts_both_of_two_parallel_migrations(spread):
         a.switch(f"{guest}.held-copying")
     moving = asyncio.create_task(move(a, b, 2, ("web", "mail"), kept=((), ("db",))))
     await until(lambda: a.progress.duty.step == "migrating web and mail to b (1 and 2 of 2)")
+    for guest in ("web", "mail"):
+        a.switch(f"{guest}.held-copying", False)
+    assert not await moving
+
+
+@pytest.fixture
+def one_login(monkeypatch):
+    monkeypatch.setattr(bounds, "LOGINS_MAX", 1)
+
+
+async def test_a_migration_begins_only_once_the_previous_one_has_logged_in(one_login, spread):
+    a, b = spread
+    polls, call = [], Virsh.call
+
+    async def logs_in_slowly(virsh, verb, *words, **more):
+        output = await call(virsh, verb, *words, **more)
+        if verb != "domjobinfo" or "Data total" not in output:
+            return output
+        polls.append(a.progress.duty.in_transit)
+        return output if len(polls) > 1 else output.partition("Data")[0]
+
+    for guest in ("web", "mail"):
+        a.switch(f"{guest}.held-copying")
+    with patch.object(Virsh, "call", logs_in_slowly):
+        moving = asyncio.create_task(move(a, b, 2, ("web", "mail"), kept=((), ("db",))))
+        await until(lambda: len(a.progress.duty.in_transit) == 2)
+    assert [len(one) for one in polls[:2]] == [1, 1]
     for guest in ("web", "mail"):
         a.switch(f"{guest}.held-copying", False)
     assert not await moving

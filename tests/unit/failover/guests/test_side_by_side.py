@@ -18,7 +18,7 @@ UNORDERED = SPEC._replace(guests=(), libvirt=True)
 
 @pytest.mark.parametrize(
     ("cpus", "link_mbit", "starts", "migrations"),
-    [(2, 10_000, 4, 2), (6, 10_000, 6, 3), (64, 1000, 16, 2), (64, -1, 16, 2), (64, 25_000, 16, 4)],
+    [(2, 10_000, 4, 2), (6, 10_000, 6, 3), (64, 1000, 16, 2), (64, -1, 16, 2), (64, 25_000, 16, 8)],
 )
 def test_the_bounds_follow_the_host(host, cpus, link_mbit, starts, migrations):
     host.set_hardware(cpus=cpus, link_mbit=link_mbit)
