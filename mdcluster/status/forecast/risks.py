@@ -85,9 +85,12 @@ def worsenings(
     its forecast in a cluster with no faulty or drained nodes and no suspended failovers. The causes
     in `told` have been reported, and are left out.
     """
+    table = forecast(after)
+    if not any(_harm(outcome) for row in table.values() for outcome in row.values()):
+        return []
     harm: dict[tuple[ArrayId, LossKind], int] = {}
     results = [*_results(before)]
-    table, in_use = forecast(after), {array for _, array, _ in results}
+    in_use = {array for _, array, _ in results}
     if any(not in_use.issuperset(row) for row in table.values()):
         results += (one for one in _results(flawless(after)) if one[1] not in in_use)
     for loss, array, outcome in results:

@@ -40,6 +40,8 @@ def unreachable(
     """Return a cause that names the members, apart from `gone`, that the node cannot read or sees
     only as an old copy (a clone in place of the member). They would fail if it used the array.
     Return None if there are none."""
+    if not index.defective:
+        return None
     flaws = Flaw.UNREACHABLE, Flaw.OLD_COPY
     return _cause(node, index.defects(node, devices_left(state, gone), *flaws))
 

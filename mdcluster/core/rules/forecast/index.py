@@ -49,6 +49,7 @@ class Index:
             for defect in facts.members:
                 self._defects[name].setdefault(defect.device, []).append(defect)
         self.defective = frozenset[DeviceId]().union(*self._defects.values())
+        self._reported: dict[str, Condition] = {}
 
     def name_of(self, incarnation: Incarnation) -> str:
         return self.names.get(incarnation.node, incarnation.node)
@@ -78,7 +79,10 @@ class Index:
         }
 
     def reported(self, node: str) -> Condition:
-        return reported_condition(self.situation.cluster, node, self.facts[node], self.checks[node])
+        if node not in self._reported:
+            facts, checks = self.facts[node], self.checks[node]
+            self._reported[node] = reported_condition(self.situation.cluster, node, facts, checks)
+        return self._reported[node]
 
     @cached_property
     def surveyed(self) -> list[ArrayState]:

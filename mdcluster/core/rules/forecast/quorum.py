@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, replace
+from functools import cache, partial
 from itertools import combinations
 
 from mdcluster.core.model.array import ArrayState
@@ -89,11 +90,12 @@ def possible_terms(index: Index, loss: Loss, sides: list[Side]) -> list[Term] | 
         # This writer steps down at its first commit. By then, it may have fenced the other side, or
         # have recorded on the witness that the other side's members have failed.
         return stalled if around[writer] == Side(index.alive) else cause
+    is_quorate = cache(partial(has_quorum, index))  # Most nodes have the same side.
     electable = {
         name: side
         for name, side in around.items()
         if not index.facts[name].journal_problem
-        and has_quorum(index, side, has_witness and not index.facts[name].witness_problem)
+        and is_quorate(side, has_witness and not index.facts[name].witness_problem)
     }
     if not electable:
         return stalled or _why_no_quorum(index, sides, has_witness)
@@ -142,6 +144,8 @@ def _stalled_terms(index: Index, side: Side, has_witness: bool) -> list[Term]:
 
 def _around(index: Index, node: str, side: Side) -> Side:
     """Return the side with only those nodes to which `node` has a working link."""
+    if not index.facts[node].unheard:
+        return side
     return replace(side, nodes=frozenset(x for x in side.nodes if index.are_linked(node, x)))
 
 
