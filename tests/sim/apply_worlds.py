@@ -232,10 +232,21 @@ def config_of(case, **options):
     )
 
 
-def apply_config(seed):
+def _draw(seed):
     rng = Random(f"applies {seed}")
+    return rng.choice(CASES), rng
+
+
+def needs_disk_errors(seed):
+    """Whether the host is fenced without `ApplyAck.disk_error`, which needs level 10."""
+    case, _ = _draw(seed)
+    return (case.step, case.member) == ("re-add", 0)
+
+
+def apply_config(seed):
+    case, rng = _draw(seed)
     return config_of(
-        rng.choice(CASES),
+        case,
         disks=rng.choice((2, 3)),
         drift=True,
         quirks=Quirks(

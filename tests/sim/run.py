@@ -76,6 +76,8 @@ def hold_of(seed):
     if has_failovers(seed):
         return failover.hold_of(seed)
     is_scripted = any(seed % x.SEED_MODULUS == 0 for x in (shutdown_worlds, apply_worlds))
+    if seed % apply_worlds.SEED_MODULUS == 0 and apply_worlds.needs_disk_errors(seed):
+        return None
     return held_levels.draw(seed, may_restart=not is_scripted)
 
 

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.host.host import MIGRATIONS_MAX
 from mdcluster.host.blockdev import read_attribute
 
 STARTS_MIN: Final = 4
@@ -13,10 +14,6 @@ STARTS_MAX: Final = 16
 """Each start takes one of libvirtd's 20 workers, and other calls need some too."""
 MIGRATIONS_MIN: Final = 2
 """One guest can use the link while the other's QEMU starts or ends."""
-MIGRATIONS_MAX: Final = 8
-LOGINS_MAX: Final = 4
-"""The migrations that may be connecting at once. Each opens two ssh connections, and sshd drops
-some if more than ten have yet to log in (its `MaxStartups`)."""
 CPUS_PER_MIGRATION: Final = 2
 MBIT_PER_MIGRATION: Final = 1250
 """Migrations share the link, and QEMU slows down each guest that changes its memory faster."""

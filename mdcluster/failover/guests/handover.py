@@ -27,7 +27,7 @@ from mdcluster.failover.guests.sending import GuestMigration, MigrationResult, P
 from mdcluster.failover.guests.virsh import POWER_BUTTON_MS, GuestCondition, Virsh, VirshError
 from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host.commands import Commands
-from mdcluster.failover.host.host import Host
+from mdcluster.failover.host.host import MIGRATIONS_MAX, Host
 from mdcluster.failover.model.guests import GuestObstacle
 from mdcluster.failover.model.records import Assignment, DutyProgress
 from mdcluster.scheduling.workers import IoTimeoutError
@@ -54,7 +54,6 @@ class Handover:
         self._virsh, self._processes = self._libvirt = libvirt
         self._percents: dict[str, int] = {}  # of the guests that are under way
         self._peers_without_tls: set[str] = set()
-        self._logins = asyncio.Semaphore(bounds.LOGINS_MAX)
 
     @property
     def _saved(self) -> DutyProgress:
@@ -119,7 +118,7 @@ class Handover:
                 result = result._replace(error=f"the migration of {guest} was interrupted")
             self._end_migration(guest, result)
 
-        await side_by_side(recover, self._saved.in_transit, bounds.LOGINS_MAX)
+        await side_by_side(recover, self._saved.in_transit, MIGRATIONS_MAX)
         save_duty(
             self._keeper,
             step="",
@@ -157,14 +156,16 @@ class Handover:
         return bounds.MIGRATIONS_MIN
 
     async def _send(self, guest: str, assignment: Assignment, guests: Sequence[str]) -> None:
-        await self._logins.acquire()
-        login = asyncio.create_task(self._migration(guest).until_copying())
-        login.add_done_callback(lambda _: self._logins.release())
-        try:
-            if guest in self.due(assignment) and self._is_wanted(guest):
-                await self._migrate(guest, assignment, guests)
-        finally:
-            login.cancel()
+        async with self._host.migrations:
+            await self._host.logins.acquire()
+            login = asyncio.create_task(self._migration(guest).until_copying())
+            login.add_done_callback(lambda _: self._host.logins.release())
+            try:
+                if guest in self.due(assignment) and self._is_wanted(guest):
+                    await self._migrate(guest, assignment, guests)
+            finally:
+                if not login.cancel():
+                    login.result()  # This raises the exception that may have ended it.
 
     async def _migrate(self, guest: str, assignment: Assignment, guests: Sequence[str]) -> None:
         self._save_transit((*self._saved.in_transit, guest), peer=assignment.peer)

@@ -13,7 +13,7 @@ from mdcluster.failover.guests.locations import Locator
 from mdcluster.failover.guests.sending import GuestJob, job_of, uri_of
 from mdcluster.failover.guests.virsh import State, Virsh, VirshError, command
 from mdcluster.failover.host.commands import Commands
-from mdcluster.failover.host.host import Host
+from mdcluster.failover.host.host import MIGRATIONS_MAX, Host
 from mdcluster.failover.model.guests import GuestObstacle, MoveOutlook
 from mdcluster.failover.model.records import Blocker, Progress, Spec
 from mdcluster.scheduling.workers import IoTimeoutError
@@ -116,7 +116,7 @@ async def _jobs(
             found.append(GuestObstacle(domain.name, text))
 
     asked = [one for one in domains if not files.has_push_backup(one.name)]
-    await bounds.side_by_side(ask, asked, bounds.MIGRATIONS_MAX)
+    await bounds.side_by_side(ask, asked, MIGRATIONS_MAX)
     return sorted(found)
 
 

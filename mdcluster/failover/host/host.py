@@ -1,11 +1,13 @@
 """The agent's access to the host. Tests supply a fake one."""
 
+import asyncio
 import os
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
+from typing import Final
 
 from mdcluster.failover.host.batches import Batches
 from mdcluster.failover.host.commands import Commands
@@ -17,6 +19,12 @@ from mdcluster.host.blockdev import read_attribute
 from mdcluster.host.devnames import kernel_names
 from mdcluster.host.mounts import mounts_of
 from mdcluster.scheduling.workers import Workers
+
+MIGRATIONS_MAX: Final = 8
+"""The guests of all failovers that migrate at once. Each takes one of libvirtd's 20 workers."""
+LOGINS_MAX: Final = 4
+"""The migrations that may be connecting at once. Each opens two ssh connections, and sshd drops
+some if more than ten have yet to log in (its `MaxStartups`)."""
 
 
 def array_device(root: Path, array: str) -> str:
@@ -47,6 +55,8 @@ class Host:
     # A hung network driver blocks every call about addresses and links, which must not delay
     # a pause. With only one thread, the removal of an address never overtakes its addition.
     network_thread: Executor = field(default_factory=lambda: ThreadPoolExecutor(1))
+    migrations: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MIGRATIONS_MAX))
+    logins: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(LOGINS_MAX))
 
     @cached_property
     def lvm_locks(self) -> VolumeGroupLocks:

@@ -40,6 +40,7 @@ STARTED_WITHOUT_HELPER = {
     "mdcluster/control/server.py:_receive": CONNECTION,
     "mdcluster/control/server.py:serve": CONNECTION,
     "mdcluster/failover/host/commands.py:__aenter__": AWAITED,
+    "mdcluster/failover/guests/handover.py:_send": AWAITED,
     "mdcluster/failover/guests/sending.py:_send": AWAITED,
     "mdcluster/fence/chain.py:fence": AWAITED,
     "mdcluster/fence/reservations/registrations.py:preempted_member": AWAITED,

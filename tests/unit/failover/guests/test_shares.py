@@ -7,7 +7,7 @@ import pytest
 
 from mdcluster.core.model.failover import Duty
 from mdcluster.core.model.places import Share
-from mdcluster.failover.guests import bounds, memory, pool, power
+from mdcluster.failover.guests import memory, pool, power
 from mdcluster.failover.guests.bundles import expanded
 from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.permits import Permits
@@ -167,7 +167,7 @@ async def test_the_progress_counts_both_of_two_parallel_migrations(spread):
 
 @pytest.fixture
 def one_login(monkeypatch):
-    monkeypatch.setattr(bounds, "LOGINS_MAX", 1)
+    monkeypatch.setattr("mdcluster.failover.host.host.LOGINS_MAX", 1)
 
 
 async def test_a_migration_begins_only_once_the_previous_one_has_logged_in(one_login, spread):
