@@ -88,23 +88,31 @@ unit-rest: $(READY)
 
 # Every seed and length is fixed, so that a commit's verdict does not depend on luck.
 test-extended: $(READY) ## what CI adds to `make test` (VM=vm: all guests)
-	@$(MAKE) --no-print-directory --jobs 2 extended-simulated extended-real
+	@$(MAKE) --no-print-directory --jobs 2 seeds-fixed extended-real
 
 # The simulator uses the CPU time that the installation, the real daemons and guests spend waiting.
-.PHONY: extended-simulated extended-real walks-fixed
+.PHONY: seeds-fixed extended-real in-guests beside-guests sim-fixed
 ALONE := env -u MAKEFLAGS $(MAKE) --no-print-directory JOBS=$(JOBS)
-extended-simulated:
-	nice -n 19 $(ALONE) sim planted SEEDS=200
-	nice -n 19 $(ALONE) forecasts SEEDS=400
+seeds-fixed:
+	nice -n 19 $(ALONE) sim SEEDS=200
 
 extended-real:
 	$(ALONE) extended-tools uml-tools
-	$(ALONE) extended kernel-walk-fixed
-	$(ALONE) --jobs 2 --output-sync=recurse walks-fixed $(or $(VM),vm-fixed)
+	$(ALONE) extended
+	$(ALONE) --jobs 2 --output-sync=recurse in-guests beside-guests
 
-# The simulator has ended by then, and the test hosts leave most of a core free.
-walks-fixed:
+in-guests:
+	$(ALONE) kernel-walk-fixed $(or $(VM),vm-fixed)
+
+# The test hosts leave about one core free.
+beside-guests:
+	nice -n 19 $(ALONE) sim-fixed forecasts SEEDS=400 JOBS=1
 	$(ALONE) copy-walk pool-walk-fixed pairs-fixed WALK_SEED=1 WALK_STEPS=60
+
+# The simulator's planted bugs test only its checkers, and are left to `make soak`.
+sim-fixed: $(READY)
+	$(BIN)/pytest -q -m 'not soak' $(PLANTED_SCENARIOS)
+	$(BIN)/pytest -q -m 'not soak' -k 'not is_caught' tests/sim
 
 # `make test` and `make test-extended` in one. Whatever only computes runs in the time that the rest
 # spends waiting. The simulator's seeds include those of `make check`.
@@ -113,7 +121,7 @@ ci: tools $(READY)
 	@$(MAKE) --no-print-directory --jobs 2 ci-simulated ci-real
 
 ci-simulated:
-	nice -n 19 $(ALONE) lint check-scenarios extended-simulated
+	nice -n 19 $(ALONE) lint check-scenarios seeds-fixed
 
 ci-real:
 	$(ALONE) $(TOGETHER) $(UNIT_PARTS)
@@ -125,10 +133,10 @@ extended: $(READY)
 	$(CLUSTER) $(EXTENDED)
 
 SOAK_SEED := $(or $(SEED),$(shell shuf -i 1-99999999 -n 1))
-SOAK := sim-soak forecast-soak SEEDS=4000 FIRST=$(SOAK_SEED) soak-tests cluster DELAYS=$(SOAK_SEED) \
+SOAK := sim-soak forecast-soak SEEDS=4000 FIRST=$(SOAK_SEED) planted soak-tests cluster DELAYS=$(SOAK_SEED) \
 	walk copy-walk pool-walk pairs WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke VM_SEED=$(SOAK_SEED)
 
-soak: ## new seeds, random delays and guests, the tests marked `soak` (85 min; SEED=n: again)
+soak: ## new seeds, random delays and guests, the tests marked `soak` (95 min; SEED=n: again)
 	@echo 'the seed of every part: make soak SEED=$(SOAK_SEED)'
 	$(MAKE) --no-print-directory --keep-going --jobs 1 $(SOAK)
 

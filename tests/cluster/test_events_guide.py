@@ -68,6 +68,7 @@ def test_shown_lines_match_whole_lines_in_order(shown, expected):
     assert shows("  State :  clean \nother\nb is up\n", shown) is expected
 
 
+@pytest.mark.soak
 def test_the_pages_show_what_the_sandbox_does():
     start, setup = blocks("guide/EVENTS.md", "sh")
     (program,), (printed,) = (blocks("reference/PYTHON.md", kind) for kind in ("python", "text"))

@@ -32,6 +32,7 @@ def hold(daemon, level):
     daemon.config.write_text(settings + limit)
 
 
+@pytest.mark.soak
 def test_one_node_holds_the_level_until_it_restarts_without_the_setting(tmp_path):
     with MixedCluster(tmp_path) as cluster:
         holder = cluster["c"]

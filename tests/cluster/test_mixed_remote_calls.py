@@ -16,7 +16,7 @@ class MixedHypervisors(Hypervisors):
         return ReleaseDaemon(name, plain.base, plain.clusterips, port)
 
 
-@pytest.mark.parametrize("old_nodes", ["a", "bc"])
+@pytest.mark.parametrize("old_nodes", ["a", pytest.param("bc", marks=pytest.mark.soak)])
 def test_guests_are_checked_copied_and_migrated_between_the_releases(tmp_path, old_nodes):
     """The guests begin on a, and c gets the commands."""
     old = released.install(tmp_path / "old", released.PREVIOUS)

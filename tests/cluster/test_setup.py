@@ -56,6 +56,7 @@ def test_setup_changes_nothing_unasked(hosts):
     assert not list(hosts.base.glob("*/state"))
 
 
+@pytest.mark.soak
 def test_the_plan_warns_of_a_mistyped_site_and_a_missing_agent(hosts):
     specs = f"{hosts.spec('a')},site=east", f"{hosts.spec('b')},site=west"
     sites = f"--sites=east={hosts.base}/e,wset={hosts.base}/w"
@@ -144,7 +145,7 @@ def test_a_dead_node_is_removed_only_after_it_is_fenced(hosts):
     assert "there is no node x" in hosts.mdcadm("a", "--remove-node", "x", code=1)
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_from_one_node_to_two_and_back(hosts):
     said = hosts.mdcadm("a", "--setup", hosts.spec("a", plug=False), "--yes")
     assert re.search(r"if this is lost .*a failover.*\nhost a +STOPS", said), said

@@ -85,6 +85,7 @@ def test_one_used_lun_keeps_all_from_being_written(cluster, luns):
     assert [lun.stat().st_mtime_ns for lun in luns] == before
 
 
+@pytest.mark.soak
 def test_ctrl_c_reports_and_cleans_up(cluster, luns):
     with writing(cluster, luns) as process:
         assert "another storage test" in refusal(cluster, "b", "--test-storage", *luns)

@@ -49,7 +49,7 @@ def test_only_the_previous_release_may_be_replaced_while_it_runs(tmp_path, commi
         assert not refusal(node)
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_step_by_step_it_is_refused_until_the_last_node_has_the_previous_release(tmp_path):
     *_, older, previous = released.RELEASES
     pythons = {commit: released.install(tmp_path / commit, commit) for commit in (older, previous)}

@@ -162,6 +162,7 @@ def test_lost_luns_lower_health_and_raise_an_alert_without_a_command(tmp_path):
         cluster.until(lambda: healths() == {Health.HEALTHY}, "the risk has ended")
 
 
+@pytest.mark.soak
 def test_a_fence_agent_that_is_broken_only_on_the_survivors(tmp_path):
     with Standbys(tmp_path, agent=True) as cluster:
         for node in "bc":
