@@ -19,7 +19,7 @@ from tests.vm.lab.accelerator import uses_uml
 
 SIZE_MIB = (28 if uses_uml() else 10) << 10
 """A resync of this size lasts over 20 s."""
-TARGET_RATIOS = {PLAIN: 0.95, CLUSTERED: 1.0}
+TARGET_RATIOS = {PLAIN: 0.97, CLUSTERED: 1.1}
 DMESG_TIME = r"\[ *(\d+\.\d+)\] "
 
 

@@ -66,6 +66,13 @@ def add_slices(lab, numbers):
     lab.each(lambda guest: guest.run(["dmsetup", "create", "--concise", tables]))
 
 
+def start_load(guest, lane=0):
+    # A real host has more CPUs, so its applications do not wait for the daemon's.
+    guest.run("chrt -a -R -f -p 20 $PPID")
+    command = ["chrt", "-f", "10", "python", "-I", "-S", str(LOAD), REPORT, str(lane)]
+    return guest.spawn("load", command)
+
+
 class ManyArrays(VmCluster):
     command = ("mdclusterd",)
 
@@ -96,11 +103,7 @@ class ManyArrays(VmCluster):
 
     def _start_loads(self):
         for number, guest in enumerate(self.lab.guests):
-            # A real host has more CPUs, so its applications do not wait for the daemon's.
-            guest.run("chrt -a -R -f -p 20 $PPID")
-            lane = str(0 if self.exclusive else number)
-            command = ["chrt", "-f", "10", "python", "-I", "-S", str(LOAD), REPORT, lane]
-            self.loads[guest.name] = guest.spawn("load", command)
+            self.loads[guest.name] = start_load(guest, 0 if self.exclusive else number)
 
     def create_arrays(self, count):
         """Create a few at a time, because --create scans every unused disk."""
