@@ -115,7 +115,7 @@ def verdicts(figures: list[Figure]) -> dict[str, tuple[float, str]]:
     ("key", "peer", "ours", "verdict"),
     [
         ("depth8_iops", "plain md", 96.0, "met"),
-        ("resync_mib_s", "plain md", 96.0, "met"),
+        ("resync_mib_s", "plain md", 98.0, "met"),
         ("resync_mib_s", "md-cluster", 92.0, "MISSED"),
         ("at40_longest_ms", "md-cluster", 9.0, "met"),
         ("faulty_ms", "md-cluster", 70.0, "MISSED"),
