@@ -27,7 +27,7 @@ unexport PYTHONDONTWRITEBYTECODE
 export PATH := $(PATH):/usr/sbin:/sbin
 
 .DEFAULT_GOAL := help
-.PHONY: check vm-core test-extended extended extended-tools
+.PHONY: check vm-core test-extended extended-tools
 .PHONY: help demo test lint unit scenarios planted cluster walk copy-walk sim bench plot fuzz tools clean
 .PHONY: generated vm vm-smoke vm-soak vm-tools lab install install-host uninstall vm-bench
 
@@ -91,28 +91,31 @@ test-extended: $(READY) ## what CI adds to `make test` (VM=vm: all guests)
 	@$(MAKE) --no-print-directory --jobs 2 seeds-fixed extended-real
 
 # The simulator uses the CPU time that the installation, the real daemons and guests spend waiting.
-.PHONY: seeds-fixed extended-real in-guests beside-guests sim-fixed
+.PHONY: seeds-fixed extended-real kernel-walk-lane beside-kernel-walk beside-guests
 ALONE := env -u MAKEFLAGS $(MAKE) --no-print-directory JOBS=$(JOBS)
 seeds-fixed:
 	nice -n 19 $(ALONE) sim SEEDS=200
-
-extended-real:
-	$(ALONE) extended-tools uml-tools
-	$(ALONE) extended
-	$(ALONE) --jobs 2 --output-sync=recurse in-guests beside-guests
-
-in-guests:
-	$(ALONE) kernel-walk-fixed $(or $(VM),vm-fixed)
+	nice -n 19 $(ALONE) forecasts SEEDS=400
 
 # The test hosts leave about one core free.
-beside-guests:
-	nice -n 19 $(ALONE) sim-fixed forecasts SEEDS=400 JOBS=1
-	$(ALONE) copy-walk pool-walk-fixed pairs-fixed WALK_SEED=1 WALK_STEPS=60
+extended-real:
+	$(ALONE) extended-tools uml-tools
+	$(CLUSTER) $(EXTENDED)
+	$(ALONE) --jobs 2 --output-sync=recurse kernel-walk-lane beside-kernel-walk
+	$(ALONE) --jobs 2 --output-sync=recurse $(or $(VM),vm-fixed) beside-guests
 
+kernel-walk-lane:
+	$(ALONE) kernel-walk-fixed
+
+beside-kernel-walk:
+	nice -n 19 $(BIN)/pytest -q -m 'not soak' $(PLANTED_SCENARIOS)
+
+# The walks come first, since their real-time daemons would disturb the later test of many arrays.
 # The simulator's planted bugs test only its checkers, and are left to `make soak`.
-sim-fixed: $(READY)
-	$(BIN)/pytest -q -m 'not soak' $(PLANTED_SCENARIOS)
-	$(BIN)/pytest -q -m 'not soak' -k 'not is_caught' tests/sim
+beside-guests:
+	$(ALONE) copy-walk pool-walk-fixed pairs-fixed WALK_SEED=1 WALK_STEPS=60
+	nice -n 19 env $(PYTEST) tests/unit tests/scenarios $(EXTENDED)
+	nice -n 19 $(BIN)/pytest -q -m 'not soak' -k 'not is_caught' tests/sim
 
 # `make test` and `make test-extended` in one. Whatever only computes runs in the time that the rest
 # spends waiting. The simulator's seeds include those of `make check`.
@@ -127,10 +130,6 @@ ci-real:
 	$(ALONE) $(TOGETHER) $(UNIT_PARTS)
 	$(CLUSTER) $(QUICK)
 	$(ALONE) extended-real
-
-extended: $(READY)
-	$(UNIT) tests/scenarios $(EXTENDED)
-	$(CLUSTER) $(EXTENDED)
 
 SOAK_SEED := $(or $(SEED),$(shell shuf -i 1-99999999 -n 1))
 SOAK := sim-soak forecast-soak SEEDS=4000 FIRST=$(SOAK_SEED) planted soak-tests cluster DELAYS=$(SOAK_SEED) \

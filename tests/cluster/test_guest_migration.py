@@ -132,6 +132,7 @@ def test_guests_with_awkward_names_migrate_once_no_local_guest_has_their_name(tm
         assert not any(mock_libvirt.write_violation(cluster.logs_dir, x) for x in names)
 
 
+@pytest.mark.soak
 def test_a_failed_migration_leaves_the_guests_running_until_they_are_reunited(cluster):
     a, b, _ = cluster.libvirt.values()
     b.switch("web.unstartable")

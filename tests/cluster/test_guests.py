@@ -179,6 +179,7 @@ def test_a_guest_without_room_on_the_array_starts_on_no_other_host(cluster):
     assert a.variables("web").read_text() == variables
 
 
+@pytest.mark.soak
 def test_the_command_and_the_forecast_name_what_would_break_a_takeover(cluster):
     a, b, c = cluster.libvirt.values()
     mask = c.write(f"etc/udev/rules.d/{mock_libvirt.RULE.name}")
