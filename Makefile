@@ -102,7 +102,7 @@ extended-real:
 	$(ALONE) extended-tools uml-tools
 	$(CLUSTER) $(EXTENDED)
 	$(ALONE) --jobs 2 --output-sync=recurse kernel-walk-lane beside-kernel-walk
-	$(ALONE) --jobs 2 --output-sync=recurse $(or $(VM),vm-fixed) beside-guests
+	$(ALONE) --jobs 2 --output-sync=recurse beside-guests $(or $(VM),vm-fixed)
 
 kernel-walk-lane:
 	$(ALONE) kernel-walk-fixed

@@ -22,6 +22,7 @@ FEW, MANY = 2, 16
 GROWTH_MAX = 10
 SMALL_COUNT = 4
 """A count below this says nothing about growth: a pool may just have had an idle thread."""
+ELECTIONS_MAX = 2
 WINDOW_S = 6
 """Two periods of the header poll."""
 WAITING_RATES_MAX = {"opens": 50, "ioctls": 12, "threads": 0.25, "commits": 0, "scans": 0.25}
@@ -80,8 +81,12 @@ def costs_of(arrays, kernel):
             time.sleep(WINDOW_S)
         with cluster.counting(costs, "dead box"):
             cluster.kill_box()
+        term = cluster.status("node2").term
         with cluster.counting(costs, "return"):
             cluster.revive_box()
+        # The role moves once. A busy machine can add elections, and each commits all arrays again.
+        elections = cluster.status("node2").term - term - 1
+        costs["return"]["commits"] -= min(max(elections, 0), ELECTIONS_MAX) * arrays
         cluster.settle()
         with cluster.counting(costs, "restart"):
             cluster.restart_writer()
