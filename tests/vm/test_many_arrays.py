@@ -22,7 +22,7 @@ FEW, MANY = 2, 16
 GROWTH_MAX = 10
 SMALL_COUNT = 4
 """A count below this says nothing about growth: a pool may just have had an idle thread."""
-ELECTIONS_MAX = 2
+EXTRA_ELECTIONS_MAX = 2
 WINDOW_S = 6
 """Two periods of the header poll."""
 WAITING_RATES_MAX = {"opens": 50, "ioctls": 12, "threads": 0.25, "commits": 0, "scans": 0.25}
@@ -86,7 +86,7 @@ def costs_of(arrays, kernel):
             cluster.revive_box()
         # The role moves once. A busy machine can add elections, and each commits all arrays again.
         elections = cluster.status("node2").term - term - 1
-        costs["return"]["commits"] -= min(max(elections, 0), ELECTIONS_MAX) * arrays
+        costs["return"]["commits"] -= min(max(elections, 0), EXTRA_ELECTIONS_MAX) * arrays
         cluster.settle()
         with cluster.counting(costs, "restart"):
             cluster.restart_writer()
