@@ -156,10 +156,11 @@ class Handover:
         return bounds.MIGRATIONS_MIN
 
     async def _send(self, guest: str, assignment: Assignment, guests: Sequence[str]) -> None:
+        logins = self._host.logins
         async with self._host.migrations:
-            await self._host.logins.acquire()
-            login = asyncio.create_task(self._migration(guest).until_copying())
-            login.add_done_callback(lambda _: self._host.logins.release())
+            await logins.acquire()
+            login = asyncio.create_task(self._migration(guest).until_copying(logins.locked))
+            login.add_done_callback(lambda _: logins.release())
             try:
                 if guest in self.due(assignment) and self._is_wanted(guest):
                     await self._migrate(guest, assignment, guests)

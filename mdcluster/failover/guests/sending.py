@@ -159,12 +159,13 @@ class GuestMigration:
             self._peers_without_tls.add(self._peer)
         return await self._send(is_wanted, on_progress, (*Transport.TUNNEL.value, *options))
 
-    async def until_copying(self) -> None:
-        """Return once the guest's memory is being sent, which shows that ssh has logged in."""
+    async def until_copying(self, is_awaited: Callable[[], bool]) -> None:
+        """Return once the guest's memory is being sent, which shows that ssh has logged in.
+        libvirt is asked only while `is_awaited`, since each call slows a busy host down."""
         while True:
             await asyncio.sleep(LOGIN_POLL_S)
             with suppress(VirshError):
-                if _DATA.search(await self._job_info()):
+                if is_awaited() and _DATA.search(await self._job_info()):
                     return
 
     async def _may_repeat(self) -> bool:

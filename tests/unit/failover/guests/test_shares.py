@@ -12,6 +12,7 @@ from mdcluster.failover.guests.bundles import expanded
 from mdcluster.failover.guests.domain import GuestError
 from mdcluster.failover.guests.permits import Permits
 from mdcluster.failover.guests.reactions import facts_of, statuses_of
+from mdcluster.failover.guests.sending import GuestMigration
 from mdcluster.failover.guests.virsh import Virsh
 from mdcluster.failover.model.guests import GuestObstacle, PowerRequest
 from mdcluster.failover.model.records import ListedGuest
@@ -190,6 +191,34 @@ async def test_a_migration_begins_only_once_the_previous_one_has_logged_in(one_l
     for guest in ("web", "mail"):
         a.switch(f"{guest}.held-copying", False)
     assert not await moving
+
+
+async def test_libvirt_is_not_asked_about_logins_while_more_may_begin(spread, monkeypatch):
+    a, b = spread
+    monkeypatch.setattr("mdcluster.failover.guests.sending.LOGIN_POLL_S", 0.01)
+    monkeypatch.setattr("mdcluster.failover.guests.sending.PROGRESS_PERIOD_S", 3600)
+    a.switch("web.held-copying")
+    with patch.object(GuestMigration, "_job_info", autospec=True) as job_info:
+        moving = asyncio.create_task(move(a, b, 2, ("web",), kept=(("mail",), ("db",))))
+        await until(lambda: a.migration_step("web") == "copying")
+    assert not job_info.called
+    a.switch("web.held-copying", False)
+    assert not await moving
+
+
+@pytest.fixture
+def one_migration(monkeypatch):
+    monkeypatch.setattr("mdcluster.failover.host.host.MIGRATIONS_MAX", 1)
+
+
+async def test_a_guest_waits_while_other_failovers_use_the_hosts_migrations(one_migration, spread):
+    a, b = spread
+    async with a.host.migrations:
+        moving = asyncio.create_task(move(a, b, 2, ("web",), kept=(("mail",), ("db",))))
+        await until(lambda: a.host.migrations._waiters)
+        assert not a.progress.duty.in_transit
+    assert not await moving
+    assert "web" in b.running()
 
 
 async def test_a_new_turn_starts_guests_without_disturbing_a_migration(spread):
