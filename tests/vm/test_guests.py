@@ -98,12 +98,15 @@ def hand_over(hosts, owner, standby):
 
 
 def restart_libvirtd(hosts, owner):
+    def states():
+        return {guest.state for guest in hosts.detail("pool").failover.guests}
+
     since_s, before = time.monotonic(), hosts.detail("pool").failover.epoch
     shell(owner, "systemctl stop libvirtd.service 'libvirtd*.socket'")
-    hosts.until(lambda: "not watched" in hosts.detail("pool").failover.problem, "it is missed")
+    hosts.until(lambda: states() == {"unwatched"}, "it is missed")
     hosts.verify(owner)
     shell(owner, "systemctl start libvirtd.socket libvirtd.service")
-    hosts.until(lambda: not hosts.detail("pool").failover.problem, "the guests are watched again")
+    hosts.until(lambda: states() == {"running"}, "the guests are watched again")
     hosts.verify(owner)
     assert not hosts.starts_since(since_s) and hosts.detail("pool").failover.epoch == before
 
@@ -161,25 +164,22 @@ def cut_network(hosts, owner, survivor):
 
 
 def power_cut_in_migration(hosts, source, target):
-    """The first guest has arrived and keeps running. The second is on its way, and must boot."""
-    hosts.slow_migrations(source)
+    """The guest db has arrived and keeps running. web is on its way, and must boot."""
     since_s = time.monotonic()
     shell(source, *recipe("Set up ssh", source, target))
-    _, move = recipe("Move guests", source, target)
-    source.spawn("move", move)
-    hosts.until_migrating(source, "db")
+    move_db, move_all = recipe("Move guests", source, target)
+    shell(source, move_db)
+    hosts.slow_migrations(source, ["web"])
+    source.spawn("move", move_all)
+    hosts.until_migrating(source, "web")
     source.power_cut()
     hosts.verify(target)
     until_owned(hosts, target)
-    assert hosts.starts_since(since_s) == [("db", target.name)]
+    assert hosts.starts_since(since_s) == [("web", target.name)]
 
 
 def fail_a_migration(hosts, source, target):
-    """Leave db on the target and web on the source, by aborting the migration of web.
-
-    The guests are reordered so that db migrates first, since only db has UEFI variables.
-    """
-    shell(source, "mdcadm --failover pool --guest=db --guest=web")
+    """Leave db on the target and web on the source, by aborting the migration of web."""
     hosts.slow_migrations(source)
     shell(source, *recipe("Set up ssh", source, target))
     _, move = recipe("Move guests", source, target)

@@ -220,9 +220,9 @@ class Hypervisors(InstalledCluster):
         self.until_counting(host)
         assert {name: self.violations(host, name) for name in NAMES} == {"web": [], "db": []}
 
-    def slow_migrations(self, host):
+    def slow_migrations(self, host, names=NAMES):
         """Make the next migration of each guest from this host take at least 4 s."""
-        shell(host, "; ".join(f"virsh migrate-setspeed {name} 1" for name in NAMES))
+        shell(host, "; ".join(f"virsh migrate-setspeed {name} 1" for name in names))
 
     def until_migrating(self, host, name):
         """Wait until the guest's memory is being copied from this host."""
