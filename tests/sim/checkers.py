@@ -90,6 +90,7 @@ class Checkers:
         )  # the proposal IDs that have appeared in any entry
         self.acked_writes: dict[tuple[str, int], int] = {}
         self.pinned_reads: dict[tuple[str, int], tuple[int, DeviceId]] = {}
+        self.read_orders: dict[tuple[str, int], dict[DeviceId, int]] = {}  # at the last of those
         self.stable_reads: dict[tuple[str, int], int] = {}
         self.lagging_reads: dict[tuple[str, int], tuple[int, MdMember]] = {}
         self.messages_this_second: tuple[int, int] = (0, 0)
@@ -501,7 +502,10 @@ class Checkers:
             self.lagging_reads[where] = (value, leg)
         elif is_pinned:
             seen, source = self.pinned_reads.get(where, (0, leg.device))
-            stable = source == leg.device or not self.lost_bits.may_change(*where)
+            # A trust or a vote changes the first member, and so may hide an unacknowledged write.
+            is_reordered = self.read_orders.get(where, {}) != array.passed_over
+            self.read_orders[where] = dict(array.passed_over)
+            stable = source == leg.device or not (is_reordered or self.lost_bits.may_change(*where))
             if 0 < value < seen and source in array.readable() and stable:
                 self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")
             self.pinned_reads[where] = (value, leg.device)
