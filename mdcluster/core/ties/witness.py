@@ -269,7 +269,12 @@ class WitnessVoter:
         return context.role is Role.CANDIDATE and self._has_rival(link, context.term)
 
     def _is_write_trial_due(self, link: WitnessLink) -> bool:
-        """A trial that has failed is repeated with every access, so its error stays in view."""
+        """A write that has failed is repeated with every access, so its error stays in view.
+
+        A node that could only read would otherwise get the witness's pre-vote. Its campaign would
+        fail, and use up the votes of the nodes that could win."""
+        if link.writes and link.error:
+            return True
         election, written_ms = self._election, link.written_ms
         is_due = written_ms is None or self._env.now_ms - written_ms >= _WRITE_TRIAL_INTERVAL_MS
         return is_due and election.role is Role.FOLLOWER and election.must_refuse_candidates

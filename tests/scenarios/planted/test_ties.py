@@ -39,6 +39,10 @@ def always(*_):
     return True
 
 
+def _forgets_the_failed_write(self, link, real=WitnessVoter._is_write_trial_due):
+    return real(self, replace(link, writes=False))
+
+
 BUGS = {
     "old_bid_counts": (WitnessVoter, "_note_records", _all_records_seem_new, "tie-dead-bidder"),
     "decision_does_not_last": (TieBreak, "_is_undecided", always, "tie-carrier"),
@@ -130,6 +134,12 @@ BUGS = {
         "_is_write_trial_due",
         lambda *_: False,
         "witness-write-trial",
+    ),
+    "failed_write_is_not_repeated": (
+        WitnessVoter,
+        "_is_write_trial_due",
+        _forgets_the_failed_write,
+        "witness-read-only-candidate",
     ),
     "candidate_keeps_the_witness": (
         Election,
