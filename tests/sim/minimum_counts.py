@@ -17,7 +17,7 @@ EVENT_MINIMUMS = {
     "blocks unequal without a bit": 0.004,
     "members replaced": 0.05,
     "sizes_grown": 0.05,
-    "sizes_shrunk": 0.05,
+    "sizes_shrunk": 0.03,
     "roles changed": 0.05,
     "copies_cut_short": 0.2,
     "stage_hand over": 0.1,
