@@ -503,8 +503,11 @@ class Checkers:
         elif is_pinned:
             seen, source = self.pinned_reads.get(where, (0, leg.device))
             # A trust or a vote changes the first member, and so may hide an unacknowledged write.
-            is_reordered = self.read_orders.get(where, {}) != array.passed_over
-            self.read_orders[where] = dict(array.passed_over)
+            before, after = (
+                order.get(leg.device, 0) - order.get(source, 0)
+                for order in (self.read_orders.get(where, {}), array.passed_over)
+            )
+            self.read_orders[where], is_reordered = dict(array.passed_over), after < before
             stable = source == leg.device or not (is_reordered or self.lost_bits.may_change(*where))
             if 0 < value < seen and source in array.readable() and stable:
                 self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")

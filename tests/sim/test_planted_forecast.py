@@ -92,6 +92,7 @@ def test_a_writer_without_gates_or_a_copy_fails_a_member_before_it_yields(monkey
 
 
 FOUND_WITH_ANY = {
+    "a candidate that cannot write to the witness takes the votes": 7311213,
     "a candidate without a journal keeps the witness": 200813473,
     "a writer without a journal fences the only sound node": 200813224,
     "a writer without gates fails the disks that it has lost": 200813209,
