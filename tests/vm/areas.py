@@ -65,7 +65,7 @@ AREAS = {
         "test_boot.py::test_recipe[6.12]",
     ),
     "upgrade": Area(
-        "upgrade upgrade_failover",
+        "upgrade upgrade_failover upgrade_guests",
         "test_upgrade.py::test_rolling_upgrade_under_a_mounted_array[6.12]",
     ),
     "neighbours": Area(

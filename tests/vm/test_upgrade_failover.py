@@ -11,7 +11,13 @@ from tests import released
 from tests.vm.cluster import database
 from tests.vm.cluster.installed import FileLoad, InstalledCluster, installed_lab_args
 from tests.vm.cluster.packaged import shell_with_package as shell
-from tests.vm.cluster.recipes import code_blocks
+from tests.vm.cluster.upgrades import (
+    INSTALL,
+    deliver,
+    follow_the_manual,
+    install_first,
+    until_level,
+)
 from tests.vm.lab.accelerator import uses_uml
 
 LAB = installed_lab_args(64) | {"append": database.LAB["append"]}
@@ -22,12 +28,6 @@ ExecStart=sh -ec 'while sleep 0.2; do cat /proc/uptime >>beats; sync beats; done
 """
 ADDRESS = f"{database.ADDRESS}/24"
 HAND_OVER = f"mdcadm --failover data --mount=/srv/data --unit=app --address={ADDRESS}"
-INSTALL = "dpkg --force-confold -i /tmp/mdcluster.deb"
-# At every boot, the lab links `/etc/mdcluster.toml` to `/persist`.
-FIRST_INSTALL = f"""
-rm -f /etc/mdcluster.toml /var/lib/man-db/auto-update; {INSTALL}
-ln -sf /persist/etc/mdcluster.toml /etc/
-"""
 FILES = "dpkg -L mdcluster | xargs -d '\\n' ls -dil"
 STALE_FILES = """
 dpkg -L mdcluster | sort >/tmp/owned
@@ -54,26 +54,8 @@ def until_runs_on(hosts, guest):
     shell(guest, f"systemctl is-active app; mountpoint /srv/data; ip address | grep {ADDRESS}")
 
 
-def until_level(hosts, level):
-    hosts.until(lambda: {hosts.status(n).feature_level for n in hosts.daemons} == {level}, "level")
-
-
-def deliver(lab, package):
-    lab.each(lambda guest: guest.write_bytes("/tmp/mdcluster.deb", package.read_bytes()))
-
-
-def follow_the_manual(hosts, guest, first_step=0):
-    blocks = code_blocks("UPGRADE.md", "Steps", {"apt install ./mdcluster_*.deb": INSTALL})
-    for _, commands in blocks[first_step:]:
-        shell(guest, commands)
-    hosts.until_all_vote()
-
-
-def install_first(lab, package):
-    if lab["node1"].run("test -e /etc/mdcluster.toml", check=False).ok:
-        lab.reset()
-    deliver(lab, package)
-    lab.each(lambda guest: shell(guest, FIRST_INSTALL))
+def install_with_app(lab, package):
+    install_first(lab, package)
     lab.each(lambda guest: guest.write_text("/etc/systemd/system/app.service", UNIT))
 
 
@@ -100,7 +82,7 @@ def print_longest_pause(guest):
 @pytest.mark.kernel("6.12")
 def test_the_services_run_through_an_upgrade_and_then_move(package, tmp_path, lab):
     older, previous = (released.build_package(tmp_path / x, x) for x in (OLDER, PREVIOUS))
-    install_first(lab, older)
+    install_with_app(lab, older)
     hosts, (owner, standby) = InstalledCluster(lab), lab.guests
     hosts.use_keys()
     with hosts.hiding_self_test():
@@ -170,7 +152,7 @@ def switch_keys_on(hosts):
 @pytest.mark.kernel("6.12")
 def test_a_cluster_without_keys_and_with_a_cache_follows_the_changelog(package, tmp_path, lab):
     """The new daemon switches off the cache of QEMU's disks. That of User-Mode Linux's stays on."""
-    install_first(lab, released.build_package(tmp_path / PREVIOUS, PREVIOUS))
+    install_with_app(lab, released.build_package(tmp_path / PREVIOUS, PREVIOUS))
     hosts, (owner, standby) = InstalledCluster(lab), lab.guests
     hosts.private = []
     caches = f"$({WRITE_CACHES})"
