@@ -701,6 +701,8 @@ class Node:
 
     def _refuse_if_needs_upgrade(self, proposal: str, changes: tuple[Change, ...]) -> bool:
         """Refuse `changes` if they need a higher feature level, and return whether they do."""
+        if proposal in self.proposer.pending:
+            return False  # This is a retry, and a writer may still commit the first attempt.
         if why := self.upgrade.refusal(changes, self.stable_state.cluster):
             self.env.emit(effects.ClientReply.refusing(proposal, why))
         return bool(why)

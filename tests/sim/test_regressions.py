@@ -16,7 +16,7 @@ from tests.sim.lost_bits import LostBits
 from tests.sim.mdmodel import MdArray, Sync
 from tests.sim.network import NetworkQuality
 from tests.sim.planted import PlantedBug
-from tests.sim.run import config_without_hold
+from tests.sim.run import config_for_seed, config_without_hold
 from tests.sim.run import run_one as run_as_make_sim
 from tests.sim.scenes import _both_ways, _others, _writer, config_factory
 from tests.sim.shell import ArrayShell
@@ -351,3 +351,8 @@ def test_violation_returns_only_without_its_fix(name):
 )
 def test_seed_settles(seed):
     assert run_as_make_sim(seed, config_without_hold).violation == ""
+
+
+def test_a_retry_is_not_refused_for_its_feature_level_while_the_first_attempt_is_pending():
+    """The node learns of the cluster's level between the two attempts."""
+    assert run_as_make_sim(8411340, config_for_seed).violation == ""
