@@ -113,13 +113,12 @@ def test_rolling_upgrade_under_a_mounted_array(lab):  # noqa: PLR0915
     cluster.until_running("data", *old)
     first.run("mke2fs -qt ext4 /dev/md/files && mount /dev/md/files /mnt", timeout_s=TIMEOUT_S)
     files = first.spawn("files", ["sh", "-c", FILES])
-    blocks = scattered_blocks(150, cluster.detail().array_sectors // 8, 3, seed=1)
-    with Load(lab.guests, blocks, "/persist/known", "/dev/md/data", 400) as load:
+    blocks = scattered_blocks(150, cluster.detail().array_sectors // 8, 2, seed=1)
+    # A node can go back only with its arrays stopped. node3 uses none, so they end with its daemon.
+    with Load(lab.guests[:2], blocks, "/persist/known", "/dev/md/data", 400) as load:
         load.progress()
-        install("node1", ["python"], writer="node3")
-        install("node1", old["node1"], writer="node1")
         install("node1", ["python"], writer="node1")
-        install("node2", ["python"], writer="node1")
+        install("node2", ["python"], writer="node3")
         install("node3", ["python"], writer="node2", hold=True)
         assert cluster.status("node2").feature_level == level
         install("node3", old["node3"], writer="node3")
