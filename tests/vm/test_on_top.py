@@ -10,7 +10,7 @@ import pytest
 
 from tests.cluster.support.images import assert_identical
 from tests.vm.cluster.installed import FileLoad, installed_lab_args
-from tests.vm.cluster.recipes import run_recipe, shell
+from tests.vm.cluster.recipes import LIMIT_S, run_recipe, shell
 
 LAB = installed_lab_args(320, count=4)
 MOUNTED = "mountpoint /srv/data && systemctl is-active pool"
@@ -21,8 +21,30 @@ FSCK = {
     "OCFS2": "fsck.ocfs2 -fn /dev/md/data | tee /tmp/fsck; grep -q 'passes succeeded' /tmp/fsck; "
     "! grep -P '^\\[(?!DX_TREE_MISSING)' /tmp/fsck",
 }
+UNCORRECTED = 4  # fsck's exit code
+LEAKED_INODE = re.compile(
+    r"Found invalid inode at block .*|Block .* was 'inode', should be free\."
+    r"|Block .* bitmap says 3 \(inode\) but FSCK saw 0 \(free\)|RG .* (free|Inode) count incons.*"
+    r"|The bitmap inconsistency was ignored\.|(Bitmap at block .*|Resource group counts) left inc.*"
+    r"|.* statfs (file|values).*|(blocks|free|dinodes): .*|"
+)
 WARNINGS = {"GFS2": "corosync|DLM|dlm", "OCFS2": "O2CB"}
 pytestmark = pytest.mark.kernel("6.12")
+
+
+def assert_only_leaked_inodes(complaints, leaks_max):
+    """GFS2 allocates an inode and fills it in two transactions, with a wait for the DLM between
+    them (fs/gfs2/inode.c, gfs2_create_inode). So each host that dies can leak one unused block."""
+    assert 1 <= complaints.count("was 'inode', should be free") <= leaks_max, complaints
+    assert all(map(LEAKED_INODE.fullmatch, complaints.splitlines())), complaints
+
+
+def check_after_two_fences(guest, file_system):
+    done = guest.run(["bash", "-ec", FSCK[file_system]], timeout_s=LIMIT_S, check=False)
+    if file_system == "GFS2" and done.rc == UNCORRECTED:
+        assert_only_leaked_inodes(done.err, 2)
+    else:
+        assert done.ok, done.out + done.err
 
 
 def size_mib(guest, directory):
@@ -101,7 +123,7 @@ def test_recipe(lab, hosts, file_system, lvm):
     assert hosts.fenced() == {"node1"}
 
     shell(node2, "umount /srv/data /srv/vm1; e2fsck -fn /dev/pool/vm1")
-    shell(node2, FSCK[file_system])
+    check_after_two_fences(node2, file_system)
     hosts.until_in_sync("data")
     hosts.until_in_sync("pool")
     hosts.assert_mirrors_equal()
