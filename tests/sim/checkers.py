@@ -571,7 +571,9 @@ class Checkers:
         for other in self.world.hosts:
             there = other.md.arrays.get(array.uuid) if other.md_up else None
             disks = [leg.disk for leg in array.members if not leg.faulty]
-            if there is None or self.world.is_preempted(other.incarnation, disks):
+            if there is None:
+                continue
+            if self.world.is_preempted(other.incarnation, [*filter(there.may_write_to, disks)]):
                 continue
             writes = there.in_flight + there.blocked_writes
             busy = [w for w in writes if w.block == block and not w.must_fail]

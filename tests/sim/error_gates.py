@@ -60,6 +60,10 @@ class GatedArray(MdArray):
         held = self.is_held or self.host.incarnation in leg.disk.preempted
         return super().may_read(leg, block) and not held
 
+    def may_write_to(self, disk):
+        phases = {self.gates[leg].phase for leg in self.members if leg.disk is disk}
+        return phases != {GatePhase.RELEASED}
+
     def _gate_holds_request(self, leg):
         """Send a request to the member's error gate, and return whether the gate holds it."""
         gate = self.gates[leg]

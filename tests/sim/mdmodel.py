@@ -436,6 +436,10 @@ class MdArray:
                     self.store_on_disk(leg, write)
         self.in_flight = []
 
+    def may_write_to(self, disk: Disk | None) -> bool:
+        """Return whether a write can still reach the disk. Only an error gate rules that out."""
+        return True
+
     def readable(self) -> tuple[DeviceId, ...]:
         """Return the members that can serve reads, ordered by role."""
         return tuple(leg.device for leg in self.members if leg.in_sync and not leg.faulty)

@@ -346,6 +346,7 @@ def test_violation_returns_only_without_its_fix(name):
         200845566,  # a new writer is still moving a range for the old one
         201201641,  # a dead writer's adoption is committed after its retry was refused
         7312783,  # a trust hides a write that is still held for a member that refuses it
+        9512271,  # a fenced host has released the gate of a member that then returns
         551202547,  # a later writer recovers an array's creation while a node shuts down
     ],
 )
