@@ -69,7 +69,7 @@ RUN_BY = {
             "Restore an array from a SAN snapshot",
         ]
     },
-    "UPGRADE.md": {"vm/test_upgrade_failover.py": ["Steps"]},
+    "UPGRADE.md": {"vm/cluster/upgrades.py": ["Steps"]},
 }
 """By page: each file in `tests/` that reads commands from it, with the headings of those."""
 NOT_RUN = re.compile(r"^No test reads and runs the commands (of this page|under)(.*)", re.M)
