@@ -51,9 +51,9 @@ class HealthSampler:
         with suppress(DriverError):  # The driver raises this if the array does not run here.
             activity = self._driver.activity(array)
         one = self._arrays[array] = self._arrays.get(array) or ArrayMeasurements()
+        one.note_opened(opened := self._driver.in_use_by(array))
         one.sample(state, probes, activity, boottime_ms())
-        has_dropped_all = activity is not None and not self._driver.in_use_by(array)
-        one.note_evidence(evidence, has_dropped_all)
+        one.note_evidence(evidence, has_dropped_all=activity is not None and not opened)
         self._arrays_with_problems.pop(array, None)
         if one.has_problems:
             self._arrays_with_problems[array] = one
@@ -81,12 +81,17 @@ class HealthSampler:
 
     def waiting(self, states: Iterable[ArrayState], node: str) -> Iterator[WaitInfo]:
         for state in states if self._arrays_with_problems else ():
-            if one := self._arrays_with_problems.get(state.uuid):
+            if one := self._with_problems(state.uuid):
                 yield from one.waits(state, node, self._registry.reappeared_members)
-            if state.snapshot and (one := self._arrays_with_problems.get(state.snapshot.uuid)):
+            if state.snapshot and (one := self._with_problems(state.snapshot.uuid)):
                 yield from one.snapshot_waits(
                     snapshot_array(state), node, self._registry.reappeared_members
                 )
+
+    def _with_problems(self, array: ArrayId) -> ArrayMeasurements | None:
+        if one := self._arrays_with_problems.get(array):
+            one.note_opened(self._driver.in_use_by(array))  # The next poll may be seconds away.
+        return one
 
     async def rescan(self) -> None:
         """Rescan devices while a member is unreadable, since its path may have changed."""

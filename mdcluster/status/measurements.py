@@ -14,6 +14,7 @@ from mdcluster.core.rules.copies.ailments import Ailment, ailment_of
 from mdcluster.core.rules.copies.older import with_way_back
 from mdcluster.core.rules.copies.records import Copies, DiskFinding, Evidence
 from mdcluster.core.rules.hints import add_mirror_command
+from mdcluster.host.blockdev import DiskIdentity
 from mdcluster.md.activity import ActivitySample, RequestCounts
 from mdcluster.md.io.counters import IoCounters
 from mdcluster.status.slow_members import MemberLatencies
@@ -79,6 +80,15 @@ class ArrayMeasurements:
         self._runs_here = False
         self._has_dropped_all = False  # md runs the array here, but reads no member any more
         self._evidence: dict[DeviceId, Evidence] = {}
+        self._opened: Mapping[DeviceId, DiskIdentity] = {}
+
+    def note_opened(self, opened: Mapping[DeviceId, DiskIdentity]) -> None:
+        """Forget the failed reads of each member that md has opened since the previous call. Its
+        superblock was read for that, possibly under another path, so they are out of date."""
+        for device, _ in opened.items() - self._opened.items():
+            self._failed_reads.pop(device, None)
+            self._evidence.pop(device, None)
+        self._opened = opened
 
     def sample(
         self,
