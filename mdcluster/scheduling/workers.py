@@ -103,7 +103,7 @@ class Workers:
         result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         own = _Call(call, self._priority or scheduler.current_priority.get(), result)
         deadline_s = left_s = deadline_ms / 1000
-        end_s = queue.busy_s() + deadline_s
+        end_s, waited_ms = queue.busy_s() + deadline_s, deadline_ms
         try:
             self._enqueue(key, queue, own)
             while not (await asyncio.wait({result}, timeout=left_s))[0]:
@@ -112,8 +112,8 @@ class Workers:
                     if not keep_waiting():
                         is_late = queue.calls[0] is own or queue.calls[0].is_abandoned
                         queue.overdue |= is_late and _has_started(queue.job)
-                        raise _timeout_error(key, deadline_ms)
-                    end_s += deadline_s
+                        raise _timeout_error(key, waited_ms)
+                    end_s, waited_ms = end_s + deadline_s, waited_ms + deadline_ms
                 left_s = max(end_s - queue.busy_s(), min(deadline_s, scheduler.TICK_S))
         finally:
             if not result.done():

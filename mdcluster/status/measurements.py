@@ -89,6 +89,7 @@ class ArrayMeasurements:
             self._failed_reads.pop(device, None)
             self._evidence.pop(device, None)
         self._opened = opened
+        self._has_dropped_all &= not opened
 
     def sample(
         self,

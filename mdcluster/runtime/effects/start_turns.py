@@ -1,9 +1,9 @@
 """A limit on the arrays that this node starts at once.
 
 A start is mostly the kernel's work, which the scheduler does not count. Dozens of them would take
-turns there until each had missed its deadline, and undoing them would add to the load. A turn
-lapses after a while, so that a hung disk delays other arrays only briefly. A queue of starts counts
-as a rush, which puts off the costly periodic checks.
+turns there, so that all ended late and other calls missed their deadlines. A turn lapses after a
+while, so that a hung disk delays other arrays only briefly. A queue of starts counts as a rush,
+which puts off the costly periodic checks.
 """
 
 import asyncio

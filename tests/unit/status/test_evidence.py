@@ -186,3 +186,12 @@ def test_an_unreadable_spare_is_reported():
 def test_no_cure_fails_a_member_whose_mirror_is_overwritten():
     (wait,) = waits_about_unreadable(STATE, A, {B: Evidence(DiskFinding.OVERWRITTEN, 0)})
     assert not any("--fail" in cure.commands[0] for cure in wait.cures)
+
+
+def test_a_snapshot_that_has_been_restarted_is_not_told_to_restart():
+    evidence = ArrayMeasurements()
+    evidence.note_evidence({}, has_dropped_all=True)
+    evidence.note_opened({})
+    assert [wait.cause for wait in evidence.snapshot_waits(STATE, "a", ())] == ["requests"]
+    evidence.note_opened({A: (0, 1)})
+    assert not [*evidence.snapshot_waits(STATE, "a", ())]

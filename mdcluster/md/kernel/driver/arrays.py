@@ -136,7 +136,7 @@ class Arrays:
         self._assembling[state.uuid] = array
         array.table.newest_commit = self._commits_before_start.get(state.uuid)
         try:
-            await running.calls.run(assemble)
+            await running.calls.run_while_working(assemble)
         except IoTimeoutError:
             self._discarding.add(state.uuid)
             self._threads.run_in_background(self._discard_late_assembly(array, lane, assembled))

@@ -18,6 +18,7 @@ from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.device.array_device import DISK_TIMEOUT_S, poll_delays_s
 from mdcluster.md.kernel.device.member_table import MemberTable
 from mdcluster.md.kernel.linux.sysfs import MemberDir, SysfsError
+from mdcluster.scheduling.progress import WatchedCall
 from mdcluster.scheduling.tasks import start_job
 from mdcluster.scheduling.workers import Workers
 
@@ -27,6 +28,7 @@ THREADS_PER_ARRAY: Final = 8
 """The worker threads allowed per array. Sync steps, suspended ranges, error gates and member checks
 each need a thread. A hanging disk can block them all, and a further call must still find one."""
 POLL_S: Final = 0.02
+_SAMPLES_PER_DEADLINE: Final = 10
 
 
 class Threads:
@@ -119,6 +121,21 @@ class Calls:
     async def run[T](self, call: Callable[[], T], deadline_ms: int = 0) -> T:
         # A copy in user space bypasses the error gates, so they do not show its slow requests.
         return await self.lane().run(call, self.while_md_waits(self._stop_awaits_copy), deadline_ms)
+
+    async def run_while_working[T](self, call: Callable[[], T]) -> T:
+        """Like `run`, but count the deadline from the call's last progress, for `DISK_TIMEOUT_S` at
+        most. A call that hangs thus holds up a leave or a failover no longer than with `run`."""
+        watched, md_waits = WatchedCall(call), self.while_md_waits(self._stop_awaits_copy)
+        end_s, idle_samples = time.monotonic() + DISK_TIMEOUT_S, 0
+
+        def keep_waiting() -> bool:
+            nonlocal idle_samples
+            is_working = time.monotonic() < end_s and watched.is_working()
+            idle_samples = 0 if is_working else idle_samples + 1
+            return idle_samples < _SAMPLES_PER_DEADLINE or md_waits()
+
+        sample_ms = self.threads.deadline_ms // _SAMPLES_PER_DEADLINE
+        return await self.lane().run(watched, keep_waiting, sample_ms)
 
     async def run_to_end[T](self, call: Callable[[], T]) -> T:
         """Run a call whose outcome the driver must record, and give up only once md has hung."""

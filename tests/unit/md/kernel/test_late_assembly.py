@@ -1,4 +1,4 @@
-"""An assembly of a kernel array that times out, and ends later."""
+"""An assembly of a kernel array that outlasts its deadline, because it hangs or is slow."""
 
 import asyncio
 from threading import Event
@@ -13,6 +13,8 @@ from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.results import DriverError
 from mdcluster.scheduling.workers import IoTimeoutError
 from tests.unit.md.driver_suite import ARRAY, TIMEOUT_S, array
+
+DEADLINE_MS = 200
 
 
 @pytest.mark.parametrize("succeeds", [True, False])
@@ -40,3 +42,33 @@ async def test_it_is_undone_before_the_next_attempt(tmp_path, monkeypatch, succe
     succeeds, threads.deadline_ms = True, int(TIMEOUT_S * 1000)
     await arrays.assemble(array(), {}, 0, read_only=False)
     assert [*arrays.running] == [ARRAY] and len(in_kernel) == 1
+
+
+@pytest.fixture
+def busy_assembly(tmp_path, monkeypatch):
+    """Return the arrays, and an event until which an assembly keeps working."""
+    may_end = Event()
+
+    def assemble(*_):
+        while not may_end.is_set():
+            continue
+
+    monkeypatch.setattr("mdcluster.md.kernel.driver.arrays._assemble", assemble)
+    monkeypatch.setattr(KernelArray, "stop", lambda _: None)
+    gates = ErrorGates(GatePolicy(), enabled=False)
+    yield Arrays(Threads(DEADLINE_MS, 5000), gates, tmp_path, tmp_path), may_end
+    may_end.set()
+
+
+async def test_one_that_keeps_working_is_waited_for(busy_assembly):
+    arrays, may_end = busy_assembly
+    asyncio.get_running_loop().call_later(4 * DEADLINE_MS / 1000, may_end.set)
+    await arrays.assemble(array(), {}, 0, read_only=False)
+    assert [*arrays.running] == [ARRAY]
+
+
+async def test_one_that_works_for_ever_times_out(busy_assembly, monkeypatch):
+    monkeypatch.setattr("mdcluster.md.kernel.driver.calls.DISK_TIMEOUT_S", 0)
+    arrays, _ = busy_assembly
+    with pytest.raises(IoTimeoutError, match=f"no answer within {DEADLINE_MS} ms"):
+        await arrays.assemble(array(), {}, 0, read_only=False)
