@@ -130,9 +130,11 @@ class Arrays:
         array, lane, assembled = running.array, running.calls.lane(), threading.Event()
 
         def assemble() -> None:
-            _assemble(array, paths, slot_offset_sectors, self._sysfs_root)
+            array.assemble(paths, slot_offset_sectors)
             assembled.set()
 
+        if not self.running:  # While it waits for modprobe, an assembly would seem to hang.
+            await running.calls.run_to_end(self._load_all_modules)
         self._assembling[state.uuid] = array
         array.table.newest_commit = self._commits_before_start.get(state.uuid)
         try:
@@ -145,6 +147,11 @@ class Arrays:
             del self._assembling[state.uuid]
         # `run` starts the watcher, but blocks if an error gate closes. So a failure starts it too.
         array.table.on_member_failing = self._add(running).start
+
+    def _load_all_modules(self) -> None:
+        load_md(self._sysfs_root)
+        if self._gates.enabled:
+            self._gates.load_modules()
 
     async def _discard_late_assembly(
         self, array: KernelArray, lane: Lane, assembled: threading.Event
@@ -255,13 +262,6 @@ class Arrays:
         self._watchers.pop(running).stop()
         running.close()
         del self.running[running.array.md.state.uuid]
-
-
-def _assemble(
-    array: KernelArray, paths: dict[DeviceId, str], slot_offset_sectors: int, root: Path
-) -> None:
-    load_md(root)
-    array.assemble(paths, slot_offset_sectors)
 
 
 def load_md(root: Path) -> None:

@@ -61,10 +61,6 @@ ListMirrors = Callable[[], Sequence[Sequence[Disk]]]
 """A function that lists, for each part of a member's data, the other disks that have a copy."""
 
 
-def _modprobe() -> None:
-    run_program([system_program("modprobe"), "--all", *MODULES], timeout_s=30)
-
-
 def is_reachable(disk: Disk) -> bool:
     return probes.can_read(*disk)
 
@@ -514,10 +510,15 @@ class ErrorGates:
         self._gates: dict[tuple[int, int], ErrorGate] = {}
         self._lock = threading.Lock()
         self._stop_fd: int | None = None
+        self._has_modules = False
+
+    def load_modules(self) -> None:
+        if not self._has_modules and self._stop_fd is None:
+            ran = run_program([system_program("modprobe"), "--all", *MODULES], timeout_s=30)
+            self._has_modules = ran.returncode == 0
 
     def create(self, disk: Disk, data_offset_sectors: int) -> ErrorGate:
-        if self._stop_fd is None:
-            _modprobe()
+        self.load_modules()
         device = GateDevice(disk.number)
         device.create(disk.path, data_offset_sectors)
         return self._watch(ErrorGate(disk, device, self.policy, GatePosition.OPEN))

@@ -1,6 +1,7 @@
 """An assembly of a kernel array that outlasts its deadline, because it hangs or is slow."""
 
 import asyncio
+import time
 from threading import Event
 
 import pytest
@@ -17,6 +18,11 @@ from tests.unit.md.driver_suite import ARRAY, TIMEOUT_S, array
 DEADLINE_MS = 200
 
 
+@pytest.fixture(autouse=True)
+def no_modprobe(monkeypatch):
+    monkeypatch.setattr("mdcluster.md.kernel.driver.arrays.load_md", lambda _: None)
+
+
 @pytest.mark.parametrize("succeeds", [True, False])
 async def test_it_is_undone_before_the_next_attempt(tmp_path, monkeypatch, succeeds):
     """One that failed is not stopped: its device name may belong to another array."""
@@ -28,7 +34,7 @@ async def test_it_is_undone_before_the_next_attempt(tmp_path, monkeypatch, succe
             raise DriverError("the name is taken")
         in_kernel.append(target)
 
-    monkeypatch.setattr("mdcluster.md.kernel.driver.arrays._assemble", assemble)
+    monkeypatch.setattr(KernelArray, "assemble", assemble)
     monkeypatch.setattr(KernelArray, "stop", lambda target: in_kernel.remove(target))  # noqa: PLW0108
     threads = Threads(20, 5000)
     arrays = Arrays(threads, ErrorGates(GatePolicy(), enabled=False), tmp_path, tmp_path)
@@ -53,7 +59,7 @@ def busy_assembly(tmp_path, monkeypatch):
         while not may_end.is_set():
             continue
 
-    monkeypatch.setattr("mdcluster.md.kernel.driver.arrays._assemble", assemble)
+    monkeypatch.setattr(KernelArray, "assemble", assemble)
     monkeypatch.setattr(KernelArray, "stop", lambda _: None)
     gates = ErrorGates(GatePolicy(), enabled=False)
     yield Arrays(Threads(DEADLINE_MS, 5000), gates, tmp_path, tmp_path), may_end
@@ -72,3 +78,12 @@ async def test_one_that_works_for_ever_times_out(busy_assembly, monkeypatch):
     arrays, _ = busy_assembly
     with pytest.raises(IoTimeoutError, match=f"no answer within {DEADLINE_MS} ms"):
         await arrays.assemble(array(), {}, 0, read_only=False)
+
+
+async def test_a_slow_modprobe_is_no_hang(busy_assembly, monkeypatch):
+    arrays, may_end = busy_assembly
+    may_end.set()
+    slow = "mdcluster.md.kernel.driver.arrays.load_md", lambda _: time.sleep(3 * DEADLINE_MS / 1000)
+    monkeypatch.setattr(*slow)
+    await arrays.assemble(array(), {}, 0, read_only=False)
+    assert [*arrays.running] == [ARRAY]

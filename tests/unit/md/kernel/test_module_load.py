@@ -5,6 +5,10 @@ from unittest.mock import Mock
 import pytest
 
 from mdcluster.md.kernel.driver import arrays
+from mdcluster.md.kernel.driver.calls import Threads
+from mdcluster.md.kernel.error_gates.gates import ErrorGates
+from mdcluster.md.kernel.error_gates.state import GatePolicy
+from tests.unit.md.driver_suite import array
 
 PARAMETER = {"parameters/new_array": ""}
 LOADABLE = PARAMETER | {"holders": ""}
@@ -20,11 +24,14 @@ LOADABLE = PARAMETER | {"holders": ""}
         (PARAMETER, False),  # md is built into the kernel.
     ],
 )
-def test_modprobe_comes_first_unless_md_is_ready(tmp_path, monkeypatch, files, waits):
+async def test_modprobe_comes_first_unless_md_is_ready(tmp_path, monkeypatch, files, waits):
     (tmp_path / "module/md_mod/parameters").mkdir(parents=True)
     for name, text in files.items():
         (tmp_path / "module/md_mod" / name).write_text(text)
     calls = Mock()
     monkeypatch.setattr(arrays, "_load_modules", calls.modprobe)
-    arrays._assemble(calls, {}, 0, tmp_path)
+    monkeypatch.setattr(arrays.KernelArray, "assemble", calls.assemble)
+    gates = ErrorGates(GatePolicy(), enabled=False)
+    host = arrays.Arrays(Threads(60_000, 60_000), gates, tmp_path, tmp_path)
+    await host.assemble(array(), {}, 0, read_only=False)
     assert [call[0] for call in calls.mock_calls] == ["modprobe"] * waits + ["assemble"]
