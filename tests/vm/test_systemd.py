@@ -31,7 +31,9 @@ def test_the_unit_as_it_is_shipped(lab: Lab) -> None:
     node.run("systemctl start srv-data.mount; echo kept >/srv/data/file; sync")
     cluster.until(lambda: "super 1.2" in cluster.mdstat(node.name), "the cluster's view is bound")
 
+    node.run("echo '# password = 1234' >>/etc/mdcluster.toml; chmod 644 /etc/mdcluster.toml")
     node.run("systemctl restart mdclusterd", timeout_s=TIMEOUT_S)
+    assert node.run("stat -Lc %a /etc/mdcluster.toml").out == "600\n", "closed after the start"
     cluster.writer([node.name])
     node.run("echo more >>/srv/data/file; sync", timeout_s=TIMEOUT_S)
 
