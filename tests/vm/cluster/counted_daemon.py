@@ -26,6 +26,7 @@ _KIND_OF_AUDIT_EVENT = {
     "fcntl.ioctl": "ioctls",
 }
 counts = Counter()
+last_written = {}
 
 
 def audit(event, _):
@@ -33,8 +34,17 @@ def audit(event, _):
         counts[kind] += 1
 
 
+def is_checkpoint(state):
+    """A sync records its position by the clock, so the number of those commits is a time."""
+    before, last_written[state.uuid] = last_written.get(state.uuid), state
+    if not (before and before.sync and state.sync and before.sync.serial == state.sync.serial):
+        return False
+    return state.sync.position_sectors > before.sync.position_sectors
+
+
 def emit(self, *effects, plain=Env.emit):
-    counts["commits"] += sum(isinstance(effect, WriteSuperblocks) for effect in effects)
+    states = (one.entry.state for one in effects if isinstance(one, WriteSuperblocks))
+    counts["commits"] += sum(not is_checkpoint(state) for state in states)
     plain(self, *effects)
 
 
