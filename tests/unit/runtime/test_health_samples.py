@@ -14,7 +14,7 @@ A, B = (member.device for member in STATE.members)
 
 
 class Node:
-    """It is the sampler's driver too."""
+    """A node with a sampler. It also stands in for the driver that the sampler asks."""
 
     def __init__(self, opened):
         self.opened = opened

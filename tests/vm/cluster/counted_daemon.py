@@ -35,7 +35,7 @@ def audit(event, _):
 
 
 def is_checkpoint(state):
-    """A sync records its position by the clock, so the number of those commits is a time."""
+    """A sync commits its position periodically, so a slow machine makes more such commits."""
     before, last_written[state.uuid] = last_written.get(state.uuid), state
     if not (before and before.sync and state.sync and before.sync.serial == state.sync.serial):
         return False

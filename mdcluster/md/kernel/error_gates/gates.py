@@ -513,6 +513,7 @@ class ErrorGates:
         self._has_modules = False
 
     def load_modules(self) -> None:
+        """Load the gates' kernel modules, unless that has succeeded or a gate exists already."""
         if not self._has_modules and self._stop_fd is None:
             ran = run_program([system_program("modprobe"), "--all", *MODULES], timeout_s=30)
             self._has_modules = ran.returncode == 0
