@@ -163,8 +163,7 @@ def _evaluate_lock_file(fd: int, path: Path, incarnation: Incarnation) -> Confir
     is_last = incarnation == incarnations[-1]
     if is_last and not free:
         return NotConfirmed("its daemon is still alive; kill it, or wait until it answers")
-    if service_locks.is_held(service_locks.lock_path(path.parent, incarnation)):
-        why = "the services of its failover have not stopped; see the log of its failover agent"
+    if why := service_locks.why_services_may_run(service_locks.lock_path(path.parent, incarnation)):
         return NotConfirmed(why, _SERVICES_RETRY_MS)
     return Confirmed("its daemon has exited" if is_last else "its daemon has restarted")
 

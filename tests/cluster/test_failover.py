@@ -49,6 +49,24 @@ def test_the_services_follow_moves_kills_and_stops(tmp_path):
         cluster.until(lambda: not cluster.agent_pid("b"), "the agent ends without a group")
 
 
+def test_services_that_outlast_their_daemon_and_agent_do_not_start_elsewhere(tmp_path):
+    def problems():
+        return " ".join(one.reason for one in cluster["c"].status().problems)
+
+    with Failover(tmp_path) as cluster:
+        cluster.start_all()
+        cluster.command("--failover", "r", "--prefer=a,b")
+        cluster.until_runs_on("a")
+        os.kill(agent := cluster.agent_pid("a"), signal.SIGSTOP)
+        cluster["a"].kill()
+        os.kill(agent, signal.SIGKILL)
+        cluster.until(lambda: "no failover agent runs" in problems(), "the fence waits")
+        assert cluster.running() == cluster.group().owner == "a"
+        cluster["a"].start()
+        cluster.until(lambda: cluster.group().cause == "host_lost", "the services have stopped")
+        cluster.until_runs_on(cluster.group().owner)
+
+
 CHANGING_PROGRAM = """#!/bin/sh
 cd "${0%/*}"
 rm -f "running/$MDCLUSTER_NODE"

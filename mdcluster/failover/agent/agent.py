@@ -72,8 +72,8 @@ class Agent:
         self._wake = asyncio.Event()
         self._links = link_watch.LinkWatch(host, self._wake.set)
         self._transients = Transients(host)
-        self._locks = ServiceLocks()
         self._plan, self._saved = host.mailbox.plan(), host.mailbox.report()
+        self._locks = ServiceLocks({one.job.lock for one in self._saved.runs} - {""})
         self._runs = {one.job.group: Run(host, self, one) for one in self._saved.runs}
         self._daemons: set[asyncio.StreamWriter] = set()
         self._awaits_daemon_until_ms = host.now_ms() + FIRST_CONTACT_MS
@@ -158,8 +158,9 @@ class Agent:
             self._is_rebooting = self._is_leaving = True
             self._spawn(self._chores, self._reboot())
         self._list_guests()
+        self._hold_locks()  # A run that is down must lose its lock before the report forgets it.
         self._steer_runs()
-        self._locks.hold_only({run.progress.job.lock for run in self._live_runs} - {""})
+        self._hold_locks()
         self._host.lvm_locks.follow((*plan.jobs, *plan.joins))
         self._links.poll(self._specs(), plan.setup)
         for run in self._runs.values():
@@ -172,6 +173,9 @@ class Agent:
             for task in [task for task in tasks if task.done()]:
                 tasks.remove(task)
                 task.result()  # After a bug, the next agent goes on from the files.
+
+    def _hold_locks(self) -> None:
+        self._locks.hold_only({run.progress.job.lock for run in self._live_runs} - {""})
 
     def _list_guests(self) -> None:
         """Write the list of the failovers' guests for libvirt's hook, if that list has changed.

@@ -93,6 +93,8 @@ class Rig(Hypervisors):
         self.save_daemon_log(node)
         with suppress(FileNotFoundError), (self.base / f"{node}.agent.log").open("a") as file:
             file.write((run_dir / "failover.log").read_text())
+        for run in Mailbox(run_dir).report().runs:  # The hosts share the directory of these locks.
+            Path(run.job.lock).unlink(missing_ok=True)
         for directory in (run_dir, libvirt.root / "run"):
             shutil.rmtree(directory, ignore_errors=True)
         for pattern in ("*.state", "*.job", "*.memory", "*.held-*", "*.writes-at-shutdown"):
