@@ -54,6 +54,7 @@ from mdcluster.core.quorum import election
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.cluster.hazards import hazards_of
+from mdcluster.core.rules.standing import may_try_to_win
 from mdcluster.core.rules.sync.bad_sectors import SUSPECT_RANGES_MAX
 from mdcluster.core.ties import witness
 from mdcluster.core.ties.tie_break import TieBreak
@@ -117,6 +118,9 @@ class Node:
             clusterips_digest=self.config.clusterips_digest,
             on_elected=self._on_elected,
             on_step_down=self._on_step_down,
+            may_try_to_win=lambda: may_try_to_win(
+                self.stable_state.cluster, env.name, self._services.condition()
+            ),
         )
         base = env, self.stable_state, self.election
         self.io_lease = IoLease(*base)

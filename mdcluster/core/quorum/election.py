@@ -18,12 +18,14 @@ No commit is lost. Entries commit in parallel, so there is no log to compare as 
 each vote carries all entries that the voter has persisted. A quorum stored every commit, so some
 vote has it. The winner commits the newest version of each entry again before it opens its gate.
 
-Two more rules ensure progress:
+Three more rules ensure progress:
 
 * A node does not campaign while its vote is being stored, and a candidate counts late votes until
   it enters another term. Slow disks therefore delay an election, but do not restart it.
 * A candidate that is refused repeatedly sends its voter set. The quorum may need a voter that
   missed the candidate's admission, and without a writer that voter would never learn of it.
+* A node that will probably fail to store its vote lets the others campaign first, for one election
+  timeout. Its own campaign would use up their votes, and its lease would block the witness.
 """
 
 from collections.abc import Callable, Container, Iterable
@@ -71,6 +73,7 @@ class Election:
         clusterips_digest: str,
         on_elected: OnElected,
         on_step_down: OnStepDown,
+        may_try_to_win: Callable[[], bool],
     ) -> None:
         self._env = env
         self._stable_state = stable_state
@@ -78,6 +81,7 @@ class Election:
         self.clusterips_digest = clusterips_digest
         self._on_elected = on_elected
         self._on_step_down = on_step_down
+        self._may_try_to_win = may_try_to_win
         self.role = Role.FOLLOWER
         self.writer: NodeId | None = None
         self.writer_heard_ms: int | None = None
@@ -87,6 +91,7 @@ class Election:
         self.transferred_from: tuple[Incarnation, int] | None = None
         self.predecessor_is_writing = False  # that writer still had a write in flight
         self._attempts = 0  # campaigns since a writer was last heard
+        self._gives_way_until_ms: int | None = None  # set once after a writer was last heard
         self.ineligible_reason = ""  # why this node must not campaign, vote or win; '' if it may
         self.withhold_vote_until_ms = 0
         self._was_voter = False
@@ -208,7 +213,7 @@ class Election:
         self.last_writer = sender, self._env.now_ms
         if self._followed is None or self._followed[0] != self._stable_state.term:
             self._followed = self._stable_state.term, self._env.now_ms
-        self._attempts = 0
+        self._attempts, self._gives_way_until_ms = 0, None
         if self.is_voter:
             self._env.set_timer_in((TIMER,), self._timeout_ms())
 
@@ -321,8 +326,23 @@ class Election:
         return enough and may_vote(cluster, self._env.me.node, None)
 
     def _check_pre_votes(self) -> None:
-        if is_quorum(self._stable_state.cluster, self._pre_votes, self._env.names):
+        if not is_quorum(self._stable_state.cluster, self._pre_votes, self._env.names):
+            return
+        if not self._gives_way():
             self._campaign(transfer=0)
+
+    def _gives_way(self) -> bool:
+        """Return whether to leave the election to a host that has granted its pre-vote. If so, the
+        next attempt is due at the end of that wait."""
+        hosts = self._pre_votes.intersection(self._peers())
+        if not hosts or self._may_try_to_win():
+            return False
+        if self._gives_way_until_ms is None:
+            self._gives_way_until_ms = self._env.now_ms + self._env.timing.election_max_ms
+        if self._env.now_ms >= self._gives_way_until_ms:
+            return False
+        self._env.timers.set((TIMER,), self._gives_way_until_ms)
+        return True
 
     # --- votes ---------------------------------------------------------------------------
 

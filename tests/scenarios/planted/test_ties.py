@@ -113,6 +113,12 @@ BUGS = {
         lambda _, __, x: x.can_store,
         "tie-journal-trial",
     ),
+    "a_node_without_a_journal_campaigns_first": (
+        Election,
+        "_gives_way",
+        lambda _: False,
+        "candidate-gives-way",
+    ),
     "guests_do_not_count": (standing, "loads", lambda *_: {}, "tie-guests"),
     "backers_do_not_count": (tie_break, "backers", lambda *_: frozenset(), "tie-guests-four-nodes"),
     "lack_of_memory_is_ignored": (
