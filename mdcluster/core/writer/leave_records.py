@@ -4,6 +4,9 @@ A daemon that exits before its departure from an array is committed stores a lea
 its journal and then on the members. The journal's record keeps the node's later daemons from
 running the array until they join it anew (`departures.py`). So a record on a member proves that the
 node has stopped writing, and the writer may commit the departure without the node's answer.
+
+The departure may also commit just after the daemon has exited. The record then stands for the
+node's answer to that commit.
 """
 
 from mdcluster.core.effects import ReadLeaveRecords
@@ -38,15 +41,23 @@ class LeaveRecords:
 
     def reconcile(self) -> None:
         env, detector = self._env, self._detector
-        absent = sorted(filter(self._is_absent, detector.running_incarnations()))
+        earlier = self._states_before_departures()
+        absent = sorted(filter(self._is_absent, detector.running_incarnations().union(earlier)))
         self._next_read_ms = {x: self._next_read_ms.get(x, 0) for x in absent}
         for incarnation in absent:
             if env.now_ms >= self._next_read_ms[incarnation]:
                 self._next_read_ms[incarnation] = env.now_ms + READ_AGAIN_MS
-                env.emit(ReadLeaveRecords(incarnation))
+                env.emit(ReadLeaveRecords(incarnation, earlier.get(incarnation, ())))
         for incarnation in sorted(self._departed - detector.running_incarnations()):
             self._departed.discard(incarnation)
             detector.cancel_fencing(incarnation)
+
+    def _states_before_departures(self) -> dict[Incarnation, tuple[ArrayState, ...]]:
+        found: dict[Incarnation, tuple[ArrayState, ...]] = {}
+        for pipeline in (x for x in self._commits.pipelines.values() if x.unapplied):
+            for incarnation, state in self._commits.applied.unanswered_departures(pipeline).items():
+                found[incarnation] = (*found.get(incarnation, ()), state)
+        return found
 
     def _is_absent(self, incarnation: Incarnation) -> bool:
         present = self._detector.is_connected(incarnation) or incarnation == self._env.me
@@ -55,11 +66,14 @@ class LeaveRecords:
     def on_read(self, ev: LeaveRecordsRead) -> None:
         commits = self._commits
         for record in ev.records if self._election.ready else ():
-            pipeline = commits.pipelines.get(record.array)
-            state = committed_state(pipeline) if pipeline else None
-            if not (pipeline and isinstance(state, ArrayState) and record.applies_to(state)):
+            if (pipeline := commits.pipelines.get(record.array)) is None:
+                continue
+            earlier = commits.applied.unanswered_departures(pipeline).get(record.incarnation)
+            state = earlier or committed_state(pipeline)
+            if not (isinstance(state, ArrayState) and record.applies_to(state)):
                 continue
             self._departed.add(record.incarnation)
             commits.note_leave_record(pipeline, record)
-            change = RemoveRunningNode if record.clean else EndIncarnation
-            commits.propose_internal(change(record.array, record.incarnation, record.join_epoch))
+            if earlier is None:
+                leave = RemoveRunningNode if record.clean else EndIncarnation
+                commits.propose_internal(leave(record.array, record.incarnation, record.join_epoch))

@@ -181,7 +181,8 @@ class DiskEffects:
     def _begin_read_leave_records(self, effect: effects.ReadLeaveRecords) -> None:
         async def read() -> None:
             disks = self._disks
-            records = await disks.leave_records.read(disks.access.arrays(), effect.incarnation)
+            states = (*disks.access.arrays(), *effect.earlier_states)
+            records = await disks.leave_records.read(states, effect.incarnation)
             self._run.feed(events.LeaveRecordsRead(records))
 
         self._run.queue_unless_busy(("leave records", effect.incarnation), read)

@@ -8,6 +8,7 @@ from mdcluster.core.liveness.io_lease import IoLease
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.rules.copies import verdicts
 from mdcluster.core.writer import reservations
+from mdcluster.core.writer.commit.apply_progress import ApplyProgress
 from mdcluster.core.writer.term import WriterTerm
 from tests.scenarios.runner import Runner, scenario_path
 from tests.scenarios.script import ScenarioError
@@ -29,6 +30,12 @@ def test_is_caught(monkeypatch, owner, method, scenario, line):
     monkeypatch.setattr(owner, method, lambda *_: set())
     with pytest.raises(ScenarioError, match=line):
         Runner(scenario_path(scenario)).run()
+
+
+def test_a_leave_record_that_counts_only_before_the_commit_is_caught(monkeypatch):
+    monkeypatch.setattr(ApplyProgress, "unanswered_departures", lambda *_: {})
+    with pytest.raises(ScenarioError, match="expect not saw a: Fence"):
+        Runner(scenario_path("leave-record-after-commit")).run()
 
 
 def test_a_rejected_write_that_is_taken_for_an_outage_is_caught(monkeypatch):

@@ -92,6 +92,17 @@ class ApplyProgress:
         )
         return any(incarnation in self.lagging_nodes(pipeline, commit) for commit in stops)
 
+    def unanswered_departures(self, pipeline: Pipeline) -> dict[Incarnation, ArrayState]:
+        """Return the nodes that have not applied the commit that ended their last join, each with
+        the state before that commit."""
+        return {
+            x: commit.previous_state
+            for commit in pipeline.unapplied
+            if isinstance(commit.previous_state, ArrayState)
+            for x in self.lagging_nodes(pipeline, commit)
+            if x in commit.previous_state.running and x not in _running_nodes(pipeline)
+        }
+
     def progress_of_others(
         self, pipeline: Pipeline, node: NodeId, harmless: Container[Incarnation] = ()
     ) -> PeerProgress:

@@ -53,6 +53,7 @@ class UnappliedCommit:
     removed_members: frozenset[DeviceId] | None = None  # None if unknown
     first_applied_ms: int | None = None  # the other nodes' deadline to apply runs from this time
     starts_on: frozenset[Incarnation] = frozenset()  # the nodes on which it starts the array
+    previous_state: ArrayState | ClusterState | None = None
 
     @property
     def is_version_bump(self) -> bool:

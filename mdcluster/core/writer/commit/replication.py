@@ -121,7 +121,9 @@ class Replication(Part):
                 must.update(x for x in state.running if pipeline.must_apply_on(x, state))
         removed = None if proposal is None else _removed_devices(before, entry.state)
         starts_on = starting_nodes(before, entry.state)
-        commit = UnappliedCommit(entry, frozenset(must), proposal, removed, starts_on=starts_on)
+        commit = UnappliedCommit(
+            entry, frozenset(must), proposal, removed, starts_on=starts_on, previous_state=before
+        )
         if len(pipeline.unapplied) > 1 and all(
             c.is_version_bump for c in (*pipeline.unapplied[-2:], commit)
         ):
