@@ -23,7 +23,7 @@ from mdcluster.runtime.calls import (
 from mdcluster.runtime.remote import RemoteCall, RemoteCalls
 from mdcluster.wire.schema import STR_MAX_BYTES
 
-_CHECK_TIMEOUT_S: Final = 30.0
+_CHECK_TIMEOUT_S: Final = 90.0  # for the start of the candidate's agent, and then its check
 
 
 async def problems(calls: RemoteCalls, cluster: ClusterState, config: FailoverConfig) -> list[str]:

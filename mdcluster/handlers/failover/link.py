@@ -70,6 +70,9 @@ from mdcluster.scheduling.tasks import start_job, start_monitor
 
 log = logging.getLogger("mdcluster.daemon")
 
+START_TIMEOUT_S: Final = 60.0
+"""How long the agent's start may take before a new failover is checked. The host may be busy with
+the very services that are to be protected."""
 CHECK_TIMEOUT_S: Final = 28.0
 LOCK_TIMEOUT_S: Final = 9.0
 MIGRATION_CHECK_TIMEOUT_S: Final = 55.0
@@ -466,38 +469,41 @@ class AgentLink:
         return tuple(one for some in found for one in some)
 
     async def _on_check(self, _: NodeId, services: model.Services) -> list[str]:
-        return await self._check(self._asked_spec(services))
+        return await self._check(self._asked_spec(services), START_TIMEOUT_S)
 
     async def _on_layer_check(self, _: NodeId, services: model.Services) -> list[str]:
         return await self.queries.layer_warnings(self._asked_spec(services))
 
     async def _on_address_check(self, _: NodeId, services: model.Services) -> list[str]:
         try:
-            return await self._start_and_ask(questions.ADDRESS_CLAIMS, self._asked_spec(services))
+            spec = self._asked_spec(services)
+            return await self._start_and_ask(questions.ADDRESS_CLAIMS, spec, START_TIMEOUT_S)
         except TimeoutError:  # The check of the services reports a silent agent.
             return []
 
     def _asked_spec(self, asked: model.Services) -> Spec:
         return _spec(asked, (self._name_of(x.array) for x in asked.volumes))
 
-    async def _check(self, spec: Spec) -> list[str]:
+    async def _check(self, spec: Spec, start_s: float = CHECK_TIMEOUT_S) -> list[str]:
         try:
-            return await self._start_and_ask(questions.PROBLEMS, spec)
+            return await self._start_and_ask(questions.PROBLEMS, spec, start_s)
         except TimeoutError:
             return [f"the failover agent does not answer; see {self._launcher.log_hint}"]
         except MdclusterError as error:
             return [str(error)]
 
-    async def _start_and_ask[A, R](self, question: Question[A, R], argument: A) -> R:
+    async def _start_and_ask[A, R](
+        self, question: Question[A, R], argument: A, start_s: float
+    ) -> R:
         """Start the agent if necessary, and return its answer to the question.
 
-        Raise TimeoutError if the agent does not answer in time.
+        Raise TimeoutError if the agent does not start within `start_s`, or does not answer in time.
         """
         self._recent_checks += 1
         self.publish()
         try:
-            async with asyncio.timeout(CHECK_TIMEOUT_S):
-                return await self._ask(question, argument)
+            await asyncio.wait_for(self._is_connected.wait(), start_s)
+            return await asyncio.wait_for(self._ask(question, argument), CHECK_TIMEOUT_S)
         finally:
             asyncio.get_running_loop().call_later(LINGER_S, self._forget_check)
 
