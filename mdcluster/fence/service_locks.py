@@ -2,7 +2,8 @@
 
 The failover agent holds an incarnation's lock until that incarnation's services are down. Until
 then, the end of its daemon is no fence. The services also outlast an agent that crashes or is being
-replaced, so only the removal of the lock's file shows that they are down.
+replaced, so only the removal of the lock's file shows that they are down. The file names the
+kernel's boot, because it may lie on a disk, and no service outlasts a reboot.
 """
 
 import fcntl
@@ -14,10 +15,11 @@ from typing import Final
 from urllib.parse import quote
 
 from mdcluster.core.model.ids import Incarnation
+from mdcluster.host.boot import read_boot_id
 
 log = logging.getLogger(__name__)
 
-_OPEN_FLAGS: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+_OPEN_FLAGS: Final = os.O_NOFOLLOW | os.O_NONBLOCK
 
 
 def lock_path(lock_dir: Path, incarnation: Incarnation) -> Path:
@@ -27,11 +29,13 @@ def lock_path(lock_dir: Path, incarnation: Incarnation) -> Path:
 def why_services_may_run(path: Path) -> str | None:
     """Return the reason and its cure, or None if the services of this lock are down."""
     try:
-        fd = os.open(path, _OPEN_FLAGS)
+        fd = os.open(path, _OPEN_FLAGS | os.O_RDONLY)
     except FileNotFoundError:
         return None
     try:
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        if os.read(fd, 64) not in (b"", read_boot_id().encode()):
+            return None
     except BlockingIOError:
         return "the services of its failover have not stopped; see the log of its failover agent"
     finally:
@@ -66,9 +70,10 @@ class ServiceLocks:
 
 
 def _lock(path: str) -> int:
-    fd = os.open(path, _OPEN_FLAGS | os.O_CREAT, 0o600)
+    fd = os.open(path, _OPEN_FLAGS | os.O_WRONLY | os.O_CREAT | os.O_SYNC, 0o600)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        os.write(fd, read_boot_id().encode())
     except OSError:
         os.close(fd)
         raise

@@ -9,6 +9,7 @@ from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.ids import Incarnation
 from mdcluster.host.blockdev import DiskIdentity
+from mdcluster.host.boot import BOOT_ID_FILE
 from mdcluster.md.driver import Driver
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.kernel.driver.driver import KernelDriver
@@ -17,8 +18,6 @@ from mdcluster.md.kernel.error_gates.state import GatePolicy
 from mdcluster.md.results import DriverError
 from mdcluster.write_gate import GateCheck
 
-BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
-"""A UUID that the kernel generates at each boot; see random(4)."""
 _UUID_VERSION_INDEX = 14
 
 

@@ -24,6 +24,7 @@ from mdcluster.core.model.places import Share
 from mdcluster.failover.model import layout
 from mdcluster.failover.model.guests import GuestObstacle
 from mdcluster.failover.model.restarts import is_within
+from mdcluster.host.boot import read_boot_id
 from mdcluster.host.files import Sync, replace_file
 
 UNIT_RUN_DIR: Final = Path("/run/mdcluster")
@@ -404,9 +405,8 @@ class Report(NamedTuple):
 
 class Mailbox:
     def __init__(self, run_dir: Path) -> None:
-        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         self.run_dir = run_dir
-        self.directory = run_dir / f"failover-{boot_id}"
+        self.directory = run_dir / f"failover-{read_boot_id()}"
         self.socket = run_dir / "agent.sock"
 
     def create(self) -> None:
