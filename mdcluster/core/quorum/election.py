@@ -24,8 +24,9 @@ Three more rules ensure progress:
   it enters another term. Slow disks therefore delay an election, but do not restart it.
 * A candidate that is refused repeatedly sends its voter set. The quorum may need a voter that
   missed the candidate's admission, and without a writer that voter would never learn of it.
-* A node that will probably fail to store its vote lets the others campaign first, for one election
-  timeout. Its own campaign would use up their votes, and its lease would block the witness.
+* A node that will probably fail to store its vote lets the others campaign first. Its own campaign
+  would use up their votes, and its lease would block the witness. The wait is short, because all
+  nodes may doubt their journals, and their watchdogs are running.
 """
 
 from collections.abc import Callable, Container, Iterable
@@ -338,7 +339,10 @@ class Election:
         if not hosts or self._may_try_to_win():
             return False
         if self._gives_way_until_ms is None:
-            self._gives_way_until_ms = self._env.now_ms + self._env.timing.election_max_ms
+            # By then, the others have timed out too, and have asked the witness again.
+            t = self._env.timing
+            wait_ms = max(t.election_max_ms - t.election_min_ms, t.heartbeat_ms)
+            self._gives_way_until_ms = self._env.now_ms + wait_ms
         if self._env.now_ms >= self._gives_way_until_ms:
             return False
         self._env.timers.set((TIMER,), self._gives_way_until_ms)
