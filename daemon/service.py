@@ -14,7 +14,7 @@ from mdcluster.config.flat_settings import changed_keys
 from mdcluster.config.keystore import KeyPair, load_key_pair
 from mdcluster.config.settings import Settings
 from mdcluster.core import events
-from mdcluster.core.local.departures import shutdown_extra_ms
+from mdcluster.core.local.departures import SHUTDOWN_OVERTIME_MS, shutdown_extra_ms
 from mdcluster.core.model.ids import ArrayId
 from mdcluster.core.timing import vote_delay_ms
 from mdcluster.core.view import NodeView
@@ -275,6 +275,8 @@ class Service:
                 clusterips, network.peers, self._core.driver
             )
             deadline_s += shutdown_extra_ms(len(view().states)) / 1000
+            if self._core.driver.outlives_daemon:
+                deadline_s += SHUTDOWN_OVERTIME_MS / 1000
             if self._restart_requested:
                 runtime.feed(events.RestartRequested(RESTART_GRACE_MS))
             runtime.feed(events.ShutdownRequested())

@@ -52,7 +52,7 @@ from mdcluster.core.events import (
     ShutdownRequested,
     Tick,
 )
-from mdcluster.core.local.departures import SHUTDOWN_TIMEOUT_MS
+from mdcluster.core.local.departures import SHUTDOWN_OVERTIME_MS, SHUTDOWN_TIMEOUT_MS
 from mdcluster.core.messages import ApplyAck, ApplyEntry, Replicate, ReplicateAck
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
@@ -290,11 +290,9 @@ class Host:
                 self.deliver(RestartRequested(RESTART_MS))
             self.deliver(ShutdownRequested())
 
-    def _check_has_stopped(self) -> None:
+    def _check_has_stopped(self, limit_ms: int) -> None:
         if not self.shutdown_complete:
-            self.world.check.fail(
-                f"(9) {self.name} does not stop, {SHUTDOWN_TIMEOUT_MS} ms after asked to"
-            )
+            self.world.check.fail(f"(9) {self.name} does not stop, {limit_ms} ms after asked to")
 
     def _stopped(self, effect: ShutdownComplete) -> None:
         """Exit the daemon once the core has finished its shutdown, and schedule a restart."""
@@ -379,7 +377,8 @@ class Host:
             return
         if isinstance(event, ShutdownRequested):
             self.stop_requested_ms = self.clock_ms()
-            self.later((SHUTDOWN_TIMEOUT_MS + 200) * 1000, self._check_has_stopped)
+            limit_ms = SHUTDOWN_TIMEOUT_MS + SHUTDOWN_OVERTIME_MS * self.arrays_outlive_daemon
+            self.later(limit_ms * 1070, self._check_has_stopped, limit_ms)  # The clock may drift.
         self.world.on_event(self, event)
         self.reads.on_event(event)
         try:

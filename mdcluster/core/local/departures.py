@@ -29,6 +29,8 @@ Shutdown:
 * If arrays outlive the daemon, those in use keep running. A missed commit may list this node in any
   array, even an unknown one, so the daemon exits only once a writer finds that it has caught up.
 * The node also leaves arrays that it has only prepared to join, after any commit that adds it.
+* The daemon exits after `SHUTDOWN_TIMEOUT_MS`, or up to `SHUTDOWN_OVERTIME_MS` later if md or a
+  writer is still at work on a departure, since it cannot always store a leave record.
 * A refused departure is proposed again to a later writer, which may recover an array's creation.
 """
 
@@ -72,6 +74,9 @@ IO_ERROR_SHOWN_FOR_MS = 60_000
 
 SHUTDOWN_TIMEOUT_MS = 3_000
 """How long a clean shutdown may take before the process exits anyway."""
+SHUTDOWN_OVERTIME_MS = 15_000
+"""How much longer a slow departure from a kernel array may delay that exit."""
+_OVERTIME_POLL_MS = 250
 
 
 def shutdown_extra_ms(arrays: int) -> int:
@@ -132,7 +137,7 @@ class Departures:
         self._departure_committed: set[ArrayId] = set()
         self._adopted_elsewhere: set[ArrayId] = set()  # another cluster has adopted a member
         self._prepared: dict[ArrayId, None] = {}  # arrays prepared for a join, oldest first
-        self._uncommitted_leaves: dict[ArrayId, LeaveRecord] = {}
+        self._unconfirmed_leaves: dict[ArrayId, LeaveRecord] = {}
         self._refused_departures: dict[ArrayId, _RefusedDeparture] = {}
         self.leave_records = {one.array: one for one in leave_records if one.incarnation == env.me}
         # For each array, the last I/O request that a member rejected, and the time in ms.
@@ -140,6 +145,7 @@ class Departures:
         self._overwritten: dict[ArrayId, dict[DeviceId, ForeignWrite]] = {}
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # for a member's `FailMember`
         self.shutting_down = False
+        self._overtime_left_ms = SHUTDOWN_OVERTIME_MS if arrays_outlive_daemon else 0
         self._has_services = has_services
         self._held_departures: dict[ArrayId, tuple[int, bool]] = {}  # `join_epoch` and `clean`
 
@@ -301,7 +307,7 @@ class Departures:
         me, applied = self._env.me, self._replica.states.get(ev.array)
         # Use the applied state's `join_epoch`, since the number of an uncommitted join may recur.
         if applied is not None and me in applied.running and (slot := applied.slot_of(me)):
-            self._uncommitted_leaves[ev.array] = LeaveRecord(ev.array, me, slot.join_epoch, clean)
+            self._unconfirmed_leaves[ev.array] = LeaveRecord(ev.array, me, slot.join_epoch, clean)
         self._suspensions.on_array_stopped(ev.array)
         self._adopted_elsewhere.discard(ev.array)
         self.kept_running.pop(ev.array, None)
@@ -326,6 +332,8 @@ class Departures:
 
         def outcome(refusal: Refusal | None) -> None:
             settled = array in self._departure_committed or self._replica.is_released(array)
+            if settled:
+                self._unconfirmed_leaves.pop(array, None)
             if refusal and not settled:
                 key = (DEPARTURE_RETRY_TIMER, array, str(join_epoch), "clean" if clean else "dirty")
                 self._env.set_timer_in(key, self._env.timing.retry_max_ms)
@@ -338,6 +346,14 @@ class Departures:
         change = RemoveRunningNode if clean else EndIncarnation
         self._proposer.propose_internal(change(array, self._env.me, join_epoch), outcome)
 
+    def _is_proposing_departure(self, array: ArrayId) -> bool:
+        return self._proposer.has_pending(
+            lambda change: (
+                isinstance(change, RemoveRunningNode | EndIncarnation)
+                and (change.array, change.incarnation) == (array, self._env.me)
+            )
+        )
+
     def propose_held_departures(self) -> None:
         held, self._held_departures = self._held_departures, {}
         for array, (join_epoch, clean) in held.items():
@@ -347,7 +363,9 @@ class Departures:
         if self._env.me not in state.running:
             self._departure_committed.add(state.uuid)
             self._overwritten.pop(state.uuid, None)
-            self._uncommitted_leaves.pop(state.uuid, None)
+            # Until the writer answers, it may lack this node's word that it has applied the commit.
+            if not self._is_proposing_departure(state.uuid):
+                self._unconfirmed_leaves.pop(state.uuid, None)
             self.kept_running.pop(state.uuid, None)
             rejoin = self._rejoin_policies.get(state.uuid)
             if rejoin is Rejoin.AT_ONCE or (
@@ -366,7 +384,7 @@ class Departures:
         self.left.pop(array, None)
         self._rejoin_policies.pop(array, None)
         self._departure_committed.discard(array)
-        self._uncommitted_leaves.pop(array, None)
+        self._unconfirmed_leaves.pop(array, None)
         self._last_io_errors.pop(array, None)
         self._overwritten.pop(array, None)
         self._prepared.pop(array, None)
@@ -445,7 +463,20 @@ class Departures:
                 self._stop_array(array, force=not self._arrays_outlive_daemon)
 
     def on_shutdown_timer(self) -> None:
-        records = self._uncommitted_leaves.values()
+        if self._overtime_left_ms > 0 and self._is_departure_under_way():
+            self._overtime_left_ms -= _OVERTIME_POLL_MS
+            self._env.set_timer_in((SHUTDOWN_TIMER,), _OVERTIME_POLL_MS)
+        else:
+            self._complete_shutdown()
+
+    def _is_departure_under_way(self) -> bool:
+        # The writer may not answer for long if these commits wait for a node that has died.
+        applied = self._unconfirmed_leaves.keys() & self._departure_committed
+        is_proposed = any(map(self._is_proposing_departure, self.left.keys() - applied))
+        return bool(self.leaving) or (is_proposed and self._proposer.has_writer)
+
+    def _complete_shutdown(self) -> None:
+        records = self._unconfirmed_leaves.values()
         left = tuple(record for record in records if not self._has_services(record.array))
         self._env.emit(ShutdownComplete(self._arrays_left_running(), left))
 
@@ -490,4 +521,4 @@ class Departures:
         if self._arrays_outlive_daemon and self.may_lack_commits:
             return
         self._env.timers.cancel((SHUTDOWN_TIMER,))
-        self.on_shutdown_timer()
+        self._complete_shutdown()

@@ -77,6 +77,10 @@ class Proposer:
         proposal = f"{self._env.me.boot_id}:{self._start_number}:{self._proposal_count}"
         self._add(proposal, PendingProposal((change,), False, self._env.now_ms, outcome))
 
+    @property
+    def has_writer(self) -> bool:
+        return self._writer() is not None
+
     def has_pending(self, matches: Callable[[Change], bool]) -> bool:
         return any(matches(p.changes[-1]) for p in self.pending.values() if not p.dry_run)
 

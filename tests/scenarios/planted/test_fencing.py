@@ -5,6 +5,7 @@ import pytest
 from mdcluster.core.liveness.connections import Connections
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.liveness.io_lease import IoLease
+from mdcluster.core.local import departures
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.rules.copies import verdicts
 from mdcluster.core.writer import reservations
@@ -36,6 +37,18 @@ def test_a_leave_record_that_counts_only_before_the_commit_is_caught(monkeypatch
     monkeypatch.setattr(ApplyProgress, "unanswered_departures", lambda *_: {})
     with pytest.raises(ScenarioError, match="expect not saw a: Fence"):
         Runner(scenario_path("leave-record-after-commit")).run()
+
+
+def test_a_daemon_that_does_not_wait_for_a_slow_writer_is_caught(monkeypatch):
+    monkeypatch.setattr(departures, "SHUTDOWN_OVERTIME_MS", 0)
+    with pytest.raises(ScenarioError, match="expect not saw c: ShutdownComplete"):
+        Runner(scenario_path("shutdown-in-slow-join")).run()
+
+
+def test_a_leave_record_that_is_dropped_too_early_is_caught(monkeypatch):
+    monkeypatch.setattr(departures.Departures, "_is_proposing_departure", lambda *_: False)
+    with pytest.raises(ScenarioError, match="expect not saw a: Fence"):
+        Runner(scenario_path("leave-record-answer-lost")).run()
 
 
 def test_a_rejected_write_that_is_taken_for_an_outage_is_caught(monkeypatch):
