@@ -150,6 +150,7 @@ MODULES_THAT_WRITE = {
     "mdcluster/runtime/history.py": "what happened, in the state directory",
     "mdcluster/config/identity.py": "the node's UUID and lock in the state directory",
     "mdcluster/fence/process.py": "the process lock",
+    "mdcluster/fence/service_locks.py": "the lock of the services, beside the process lock",
     "mdcluster/fence/watchdog/device.py": "the watchdog of this host",
     "mdcluster/control/server.py": "the lock beside the control socket",
     "mdcluster/host/files.py": "replace_file, whose callers are listed here too",
