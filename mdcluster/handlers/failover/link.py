@@ -77,7 +77,7 @@ CHECK_TIMEOUT_S: Final = 28.0
 LOCK_TIMEOUT_S: Final = 9.0
 MIGRATION_CHECK_TIMEOUT_S: Final = 55.0
 POWER_TIMEOUT_S: Final = 145.0
-TRANSIENT_TIMEOUT_S: Final = 9.0
+USERS_TIMEOUT_S: Final = 9.0
 USERS_NAMED_MAX: Final = 8
 LINGER_S: Final = 30.0
 """How long an agent without failovers keeps running after a check, since a new failover often
@@ -544,7 +544,7 @@ class AgentLink:
             return []
         try:
             asking = self._ask(questions.OTHER_USERS, failover)
-            users = await asyncio.wait_for(asking, CHECK_TIMEOUT_S)
+            users = await asyncio.wait_for(asking, USERS_TIMEOUT_S)
         except TimeoutError:
             return [f"the search for other users does not end; see {self._launcher.log_hint}"]
         if len(users) > USERS_NAMED_MAX:
@@ -564,7 +564,7 @@ class AgentLink:
             return Transient()
         with suppress(TimeoutError):
             asking = self._ask(questions.TRANSIENT, name)
-            if (transient := await asyncio.wait_for(asking, TRANSIENT_TIMEOUT_S)) is not None:
+            if (transient := await asyncio.wait_for(asking, USERS_TIMEOUT_S)) is not None:
                 return transient
         raise MdclusterError(
             f"the failover agent cannot examine {name}; see {self._launcher.log_hint}"

@@ -12,7 +12,7 @@ from mdcluster.runtime.remote import RemoteCalls
 
 log = logging.getLogger(__name__)
 
-_TIMEOUT_S: Final = 30.0  # The holder reads the open files of all its processes.
+_TIMEOUT_S: Final = 12.0
 
 
 async def other_users(calls: RemoteCalls, failover: Failover, node: NodeId) -> list[str]:
