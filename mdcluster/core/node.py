@@ -283,7 +283,9 @@ class Node:
             upgrade.TIMER: lambda _: self.upgrade.send_profile(),
             departures.FAILURE_RETRY_TIMER: self.on_failure_retry_timer,
             departures.DEPARTURE_RETRY_TIMER: self.on_departure_retry_timer,
-            departures.SHUTDOWN_TIMER: lambda _: self.departures.on_shutdown_timer(),
+            departures.SHUTDOWN_TIMER: lambda _: self.departures.on_shutdown_timer(
+                is_restart=self.restarts.committed_window_ms > 0
+            ),
             # These timers only cause a step.
             "io": lambda _: None,
             "silence": lambda _: None,

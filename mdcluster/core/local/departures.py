@@ -462,8 +462,9 @@ class Departures:
                 # Stop the array although it is not running yet: md may be starting it right now.
                 self._stop_array(array, force=not self._arrays_outlive_daemon)
 
-    def on_shutdown_timer(self) -> None:
-        if self._overtime_left_ms > 0 and self._is_departure_under_way():
+    def on_shutdown_timer(self, *, is_restart: bool) -> None:
+        """An announced restart need not wait, since the next daemon finishes the departures."""
+        if not is_restart and self._overtime_left_ms > 0 and self._is_departure_under_way():
             self._overtime_left_ms -= _OVERTIME_POLL_MS
             self._env.set_timer_in((SHUTDOWN_TIMER,), _OVERTIME_POLL_MS)
         else:

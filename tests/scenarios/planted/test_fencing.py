@@ -45,6 +45,15 @@ def test_a_daemon_that_does_not_wait_for_a_slow_writer_is_caught(monkeypatch):
         Runner(scenario_path("shutdown-in-slow-join")).run()
 
 
+def test_a_restart_that_waits_for_a_slow_writer_is_caught(monkeypatch):
+    real = departures.Departures.on_shutdown_timer
+    monkeypatch.setattr(
+        departures.Departures, "on_shutdown_timer", lambda self, **_: real(self, is_restart=False)
+    )
+    with pytest.raises(ScenarioError, match="expect saw c: ShutdownComplete"):
+        Runner(scenario_path("restart-in-slow-departure")).run()
+
+
 def test_a_leave_record_that_is_dropped_too_early_is_caught(monkeypatch):
     monkeypatch.setattr(departures.Departures, "_is_proposing_departure", lambda *_: False)
     with pytest.raises(ScenarioError, match="expect not saw a: Fence"):
