@@ -419,7 +419,7 @@ class ReadLeaveRecords:
     """Read from the members whether `incarnation` stopped its arrays before its daemon exited."""
 
     incarnation: Incarnation
-    earlier_states: tuple[ArrayState, ...] = ()  # of arrays that have just ceased to list it
+    earlier_states: tuple[ArrayState, ...] = ()  # before departures that it has not answered
 
 
 @dataclass(frozen=True, slots=True)

@@ -378,7 +378,8 @@ class Host:
         if isinstance(event, ShutdownRequested):
             self.stop_requested_ms = self.clock_ms()
             limit_ms = SHUTDOWN_TIMEOUT_MS + SHUTDOWN_OVERTIME_MS * self.arrays_outlive_daemon
-            self.later(limit_ms * 1070, self._check_has_stopped, limit_ms)  # The clock may drift.
+            limit_us = limit_ms * 1000 * 107 // 100  # The host's clock may drift.
+            self.later(limit_us, self._check_has_stopped, limit_ms)
         self.world.on_event(self, event)
         self.reads.on_event(event)
         try:

@@ -92,7 +92,7 @@ class Election:
         self.transferred_from: tuple[Incarnation, int] | None = None
         self.predecessor_is_writing = False  # that writer still had a write in flight
         self._attempts = 0  # campaigns since a writer was last heard
-        self._gives_way_until_ms: int | None = None  # set once after a writer was last heard
+        self._gives_way_until_ms: int | None = None  # the end of the wait in `_gives_way`
         self.ineligible_reason = ""  # why this node must not campaign, vote or win; '' if it may
         self.withhold_vote_until_ms = 0
         self._was_voter = False
