@@ -103,6 +103,7 @@ FOUND_WITH_ANY = {
     "a survivor without a journal holds up a preemption": 200820740,
     "a tie is decided before the failure of a shared member": 200823656,
     "two bidders keep each other off the witness": 200824203,
+    "the last member is read-only for the writer, and its user cannot be elected": 201301235,
 }
 
 

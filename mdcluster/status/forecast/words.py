@@ -109,7 +109,7 @@ class Words:
     def findings(
         self, results: Iterable[tuple[Loss, ArrayId, Outcome]]
     ) -> dict[Hashable, ForecastFinding]:
-        """Failover the outcomes by the `key` of their cause.
+        """Group the outcomes by the `key` of their cause.
         If a cause stops any array, its finding lists only the losses and arrays with a stop."""
         found: dict[Hashable, ForecastFinding] = {}
         for loss, array, outcome in results:

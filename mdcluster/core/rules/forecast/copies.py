@@ -46,6 +46,16 @@ def unreachable(
     return _cause(node, index.defects(node, devices_left(state, gone), *flaws))
 
 
+def unwritable(
+    index: Index, node: str, state: ArrayState, gone: Set[DeviceId]
+) -> OutcomeCause | None:
+    """Return a cause that names the in-sync members, apart from `gone`, if the node can write the
+    superblock of none of them. Otherwise return None."""
+    left = [member.device for member in state.in_sync if member.device not in gone]
+    cause = _cause(node, index.defects(node, left, Flaw.UNREACHABLE, Flaw.OLD_COPY, Flaw.READ_ONLY))
+    return cause if cause and len(cause.devices) == len(left) else None
+
+
 def start_refusal(
     index: Index, node: str, state: ArrayState, gone: Set[DeviceId], peers: Set[str]
 ) -> OutcomeCause | None:

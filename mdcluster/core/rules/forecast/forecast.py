@@ -108,6 +108,9 @@ def planned_move(situation: Situation, failover: model.Failover, target: str = "
         return _stop(takeover)
     if takeover.node in index.without_facts:
         return _unknown([takeover.node])
+    term = quorum.Term(quorum.Side(index.alive), situation.writer)
+    if stall := _unrecorded_at_start(index, term, states, takeover):
+        return _stop(stall)
     outcomes = _as_recorded(situation, failover, owner, [_moved(x, takeover, 0) for x in states])
     if isinstance(outcomes, OutcomeCause):
         return _stop(outcomes)
@@ -424,7 +427,7 @@ class _Future:
         needs_commit = gone or state.sync
         if needs_commit and (stall := self._term.stall or quorum.unstorable(self._index, staying)):
             return _stop(stall)
-        if gone and (stall := quorum.unrecorded_failure(self._index, self._term, state, gone)):
+        if stall := quorum.unrecorded_failure(self._index, self._term, state, gone, staying):
             return _stop(stall)
         pause_ms = self._pause_ms(state, staying, silent, gone)
         if isinstance(pause_ms, OutcomeCause):
@@ -484,6 +487,8 @@ class _Future:
         place = partial(self._pools.with_new_owner, failover, takeover.node)
         restarts = self._placed(place, succession, states, takeover.node)
         takeover = succession.takeover(takeover.node)
+        if stall := _unrecorded_at_start(index, term, states, takeover):
+            return stall
         if failed - lost:
             costs = (copies.unreachable(index, term.writer, state, lost) for state in states)
             takeover = replace(takeover, costs=(*filter(None, costs), *takeover.costs))
@@ -511,6 +516,15 @@ def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, OutcomeCause]
             users = map(index.name_of, state.running)
             stranded |= {name: cause for name in users if (cause := lacking.get(name))}
     return stranded if index.situation.arrays_outlive_daemon else {}
+
+
+def _unrecorded_at_start(
+    index: Index, term: quorum.Term, states: list[ArrayState], takeover: Takeover
+) -> OutcomeCause | None:
+    """Return why a start would wait for ever for the record of the members that it lacks."""
+    failed, users = takeover.failed, [takeover.node]
+    stalls = (quorum.unrecorded_failure(index, term, state, failed, users) for state in states)
+    return next(filter(None, stalls), None)
 
 
 def _moved(state: ArrayState, takeover: Takeover, start_ms: int) -> Outcome:

@@ -15,7 +15,6 @@ from mdcluster.core.rules.failover.lifecycle import takeover_delay_ms
 from mdcluster.core.rules.failover.retries import may_fall_silent
 from mdcluster.core.rules.forecast import copies
 from mdcluster.core.rules.forecast.conditions import condition_in_tie
-from mdcluster.core.rules.forecast.facts import Flaw
 from mdcluster.core.rules.forecast.index import Index
 from mdcluster.core.rules.forecast.outcomes import Loss, LossKind, Obstacle, OutcomeCause
 from mdcluster.core.rules.standing import (
@@ -231,38 +230,33 @@ def term_after_handover(index: Index, term: Term) -> Term | None:
     """Return the side of `term` with the node to which its writer must hand over the role, or None
     if there is no such handover.
 
-    The writer must do so if an array loses a member, and the writer reaches no remaining member on
-    which to record the failure, but another node of its side runs the array and reaches one.
+    The writer must do so if an array loses a member, and the writer can record the failure on no
+    remaining member, but another node of its side runs the array and can do that.
     """
     side, failed_ms = term.side, max(index.situation.path_retry_ms or 0, term.elected_ms)
     for state in index.in_use.values() if index.defective else ():
         gone = side.lost | failing_members(index, side, state)
-        left = [one.device for one in state.in_sync if one.device not in gone]
-        if not 0 < len(left) < len(state.in_sync):
+        if not 0 < sum(one.device in gone for one in state.in_sync) < len(state.in_sync):
             continue
         users = sorted(side.nodes.intersection(map(index.name_of, state.running)))
-        able = [
-            name
-            for name in (term.writer, *users)
-            if len(index.defects(name, left, Flaw.UNREACHABLE)) < len(left)
-        ]
+        able = [x for x in (term.writer, *users) if not copies.unwritable(index, x, state, gone)]
         if able and term.writer not in able:
             return Term(side, able[0], failed_ms, is_handover=True)
     return None
 
 
 def unrecorded_failure(
-    index: Index, term: Term, state: ArrayState, gone: Set[DeviceId]
+    index: Index, term: Term, state: ArrayState, gone: Set[DeviceId], users: Iterable[str]
 ) -> OutcomeCause | None:
     """Return why the failure of `gone` could be written to no superblock, or None if it could.
 
-    That happens if the writer reaches no other in-sync member, and no node that runs the array
-    could become the writer. The array's writes then wait for ever.
+    That happens if the writer can write to no other in-sync member, and none of the `users`, which
+    run the array after the loss, could become the writer. The array's writes then wait for ever.
     """
-    lacking = copies.unreachable(index, term.writer, state, gone)
-    if not lacking or any(m.device not in {*gone, *lacking.devices} for m in state.in_sync):
+    if not index.defective or gone.isdisjoint(member.device for member in state.members):
         return None
-    users = term.side.nodes.intersection(map(index.name_of, state.running))
+    if not (lacking := copies.unwritable(index, term.writer, state, gone)):
+        return None
     electable = (has_quorum(index, term.side, not index.facts[x].witness_problem) for x in users)
     return None if any(electable) else lacking
 

@@ -329,3 +329,31 @@ def test_the_guests_of_either_holder_of_a_migration_move_after_its_loss(lost, su
     )
     outcome = forecast(given, [loss := Loss(LossKind.HOST, lost)])[loss][ARRAY]
     assert (outcome.verdict, outcome.nodes) == (Verdict.MOVES, (survivor,))
+
+
+def with_blind_writer(flaw, *, b_has_witness):
+    """Return a cluster whose writer c cannot write to A. Without the witness, b is unelectable."""
+    b = replace(SOUND, witness_problem="" if b_has_witness else "timed out")
+    given = situation(b=replace(b, members=lacking(B).members), c=lacking(A, flaw=flaw))
+    witness = Witness("w", "etcd", 4, last_man_standing=True)
+    return replace(given, cluster=replace(given.cluster, witness=witness))
+
+
+@pytest.mark.parametrize("flaw", [Flaw.UNREACHABLE, Flaw.READ_ONLY])
+@pytest.mark.parametrize("predict", [after_owners_loss, move])
+def test_a_degraded_start_needs_a_writer_that_can_record_the_failure(predict, flaw):
+    assert predict(with_blind_writer(flaw, b_has_witness=True)).verdict is Verdict.MOVES
+    outcome = predict(with_blind_writer(flaw, b_has_witness=False))
+    assert outcome.cause == OutcomeCause(Obstacle.UNUSABLE_COPY, ("c",), (A,))
+    assert outcome.verdict is Verdict.STOPS
+
+
+@pytest.mark.parametrize("flaw", [Flaw.UNREACHABLE, Flaw.READ_ONLY])
+def test_a_lost_disk_stops_an_array_if_no_writer_can_record_that(flaw):
+    given = with_blind_writer(flaw, b_has_witness=True)
+    loss = Loss(LossKind.DISK, B)
+    assert forecast(given, [loss])[loss][ARRAY].survives
+    given = replace(given, facts=given.facts | {"a": replace(SOUND, witness_problem="timed out")})
+    outcome = forecast(given, [loss])[loss][ARRAY]
+    assert outcome.verdict is Verdict.STOPS
+    assert outcome.cause == OutcomeCause(Obstacle.UNUSABLE_COPY, ("c",), (A,))
