@@ -253,7 +253,8 @@ def test_an_established_array_restarts_on_its_overwritten_last_copy(tmp_path):
 )
 def test_a_late_commit_starts_no_disk_that_has_lost_its_nonce(tmp_path, verb, lost_count):
     """A refused retry removes a dead writer's nonces, and its entry is committed after all."""
-    with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
+    # With short leases, the next writer could start the array before the disks are rewritten.
+    with TracedCluster(tmp_path, settings=FULL_SPEED, default_timings=True) as cluster:
         cluster.start_all()
         paths = filled_plain_array(cluster).paths
         words = (verb, "--shared", *paths)
@@ -263,14 +264,20 @@ def test_a_late_commit_starts_no_disk_that_has_lost_its_nonce(tmp_path, verb, lo
         other = commit_after_overwrite(cluster, words, before)
         if lost_count == 1:
             cure = re.compile(r"degraded, run mdcadm (data --fail \S+)")
+            socket = cluster.traced(other).nbd_socket("data")
+            # The nodes soon fail the member by themselves, and the cure then goes away.
             found = cluster.until(
-                lambda: cure.search(mdcadm(cluster, other, "--why").stdout), "it is explained"
+                lambda: cure.search(mdcadm(cluster, other, "--why").stdout) or socket.exists(),
+                "it is explained, or runs",
             )
-            assert_succeeded(mdcadm(cluster, other, *found[1].split()))
+            if isinstance(found, re.Match):
+                assert_succeeded(mdcadm(cluster, other, *found[1].split()))
             cluster.until_running("data", NAMES)
         else:
             cure = "mdcadm --stop data --all-nodes, then mdcadm --forget data, and then create"
-            cluster.until(lambda: cure in mdcadm(cluster, other, "--why").stdout, "it is explained")
+            why = partial(mdcadm, cluster, other, "--why")
+            cluster.until(lambda: "waits for a disk" in why().stdout, "the disks have been probed")
+            cluster.until(lambda: cure in why().stdout, "it is explained")
             assert not any(cluster.traced(node).nbd_socket("data").exists() for node in NAMES)
             assert_succeeded(mdcadm(cluster, other, "--stop", "data", "--all-nodes"))
             assert_succeeded(mdcadm(cluster, other, "--forget", "data"))

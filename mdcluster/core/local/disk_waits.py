@@ -170,6 +170,9 @@ class DiskWaits:
         cause, entry = stuck.last_cause, self._replica.entry_being_applied(array)
         if cause is None or entry is None:
             return
+        if not self._departures.still_runs(array):
+            # A refused start may need a command, which only the start's own error names.
+            cause = self._replica.apply_errors.get(array, cause)
         if (writer := self._writer()) is not None:
             applied = self._replica.applied.get(array, ZERO_VERSION)
             self._env.send(writer, ApplyAck(self._term(), array, applied, "", entry.version, cause))
