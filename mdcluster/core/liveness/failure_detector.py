@@ -271,6 +271,13 @@ class FailureDetector:
         peer = self.peers.get(node)
         return bool(peer and peer.acked) and node not in self.suspects
 
+    def is_undecided(self, incarnation: Incarnation) -> bool:
+        """Return whether this term is too young to tell if the incarnation is alive."""
+        peer = self.peers.get(incarnation.node)
+        if peer is None or peer.acked or incarnation in self.fenced:
+            return False
+        return incarnation.node not in self.suspects
+
     def candidates(self) -> set[Incarnation]:
         """Return the incarnations that could run an array: connected, live, unfenced voters."""
         incarnations = {self._env.me}

@@ -366,7 +366,10 @@ class WriterTerm:
         self, state: ArrayState, version: CommitVersion, *, for_failure: bool = False
     ) -> bool:
         """Return whether the commit must wait while a node is sought that can write superblocks.
-        The record of a failure also waits for such a node that cannot be elected yet."""
+        The record of a failure also waits for such a node that cannot be elected yet, and for
+        each node that has had no time to answer this writer."""
+        if for_failure and any(map(self.detector.is_undecided, state.running)):
+            return True
         running = self.detector.candidates().intersection(state.running) - {self._env.me}
         others = {one for one in running if for_failure or self._is_electable(one.node)}
         return self.write_path_finder.find_better_writer(

@@ -90,6 +90,12 @@ BUGS = {
         ),
         "transfer-electable-request",
     ),
+    "a_failure_does_not_wait_for_the_first_answers": (
+        FailureDetector,
+        "is_undecided",
+        lambda *_: False,
+        "unrecorded-failure-new-term",
+    ),
     "hands_over_to_a_node_that_cannot_vote": (
         FailureDetector,
         "storage_error_of",

@@ -109,7 +109,7 @@ def planned_move(situation: Situation, failover: model.Failover, target: str = "
     if takeover.node in index.without_facts:
         return _unknown([takeover.node])
     term = quorum.Term(quorum.Side(index.alive), situation.writer)
-    if stall := _unrecorded_at_start(index, term, states, takeover):
+    if stall := _unrecorded_at_start(index, term, states, takeover.failed, [takeover.node]):
         return _stop(stall)
     outcomes = _as_recorded(situation, failover, owner, [_moved(x, takeover, 0) for x in states])
     if isinstance(outcomes, OutcomeCause):
@@ -335,7 +335,11 @@ class _Future:
         )
         if not restarts.hosts:
             return going_on
-        moves = (_moved(x, succession.takeover(restarts.hosts[0]), start_ms) for x in states)
+        takeover = succession.takeover(restarts.hosts[0])
+        users = [*going_on[0].nodes, *restarts.hosts]
+        if stall := _unrecorded_at_start(self._index, self._term, states, takeover.failed, users):
+            return stall
+        moves = (_moved(x, takeover, start_ms) for x in states)
         outcomes = [
             replace(new, time_ms=max(new.time_ms, old.time_ms), cause=old.cause or new.cause)
             for old, new in zip(going_on, moves, strict=True)
@@ -487,7 +491,8 @@ class _Future:
         place = partial(self._pools.with_new_owner, failover, takeover.node)
         restarts = self._placed(place, succession, states, takeover.node)
         takeover = succession.takeover(takeover.node)
-        if stall := _unrecorded_at_start(index, term, states, takeover):
+        users = [takeover.node, *restarts.hosts]
+        if stall := _unrecorded_at_start(index, term, states, takeover.failed, users):
             return stall
         if failed - lost:
             costs = (copies.unreachable(index, term.writer, state, lost) for state in states)
@@ -519,11 +524,16 @@ def _stranded_owners(index: Index, side: quorum.Side) -> dict[str, OutcomeCause]
 
 
 def _unrecorded_at_start(
-    index: Index, term: quorum.Term, states: list[ArrayState], takeover: Takeover
+    index: Index,
+    term: quorum.Term,
+    states: list[ArrayState],
+    failed: frozenset[DeviceId],
+    users: Collection[str],
 ) -> OutcomeCause | None:
-    """Return why a start would wait for ever for the record of the members that it lacks."""
-    failed, users = takeover.failed, [takeover.node]
-    stalls = (quorum.unrecorded_failure(index, term, state, failed, users) for state in states)
+    """Return why a start by the `users` would wait for ever for the record of the members that have
+    `failed`. Another array may have made the writer hand over its role by then."""
+    terms = filter(None, (term, quorum.term_after_handover(index, term)))
+    stalls = (quorum.unrecorded_failure(index, x, y, failed, users) for x in terms for y in states)
     return next(filter(None, stalls), None)
 
 

@@ -257,6 +257,7 @@ def unrecorded_failure(
         return None
     if not (lacking := copies.unwritable(index, term.writer, state, gone)):
         return None
+    users = term.side.nodes.intersection(users)
     electable = (has_quorum(index, term.side, not index.facts[x].witness_problem) for x in users)
     return None if any(electable) else lacking
 

@@ -19,7 +19,7 @@ from mdcluster.core.timing import Timing
 from mdcluster.status.forecast import risks, table
 from mdcluster.status.forecast.words import Words
 from mdcluster.tools.render.forecast import what_if_text
-from tests.unit.core.samples import ARRAY, A, B, running_array
+from tests.unit.core.samples import ARRAY, A, B, C, D, running_array
 from tests.unit.requests import kit
 from tests.unit.tools import schemas
 
@@ -173,3 +173,44 @@ def test_a_takeover_avoids_a_holder_on_which_a_start_has_failed():
     assert fates(outcome(situation(spread), "b"))["db"] == "restarts c"
     spread = replace(spread, failed_starts=(model.Failure("c", "no bridge", guest_bits=0b10),))
     assert fates(outcome(situation(spread), "b"))["db"] == "restarts a"
+
+
+def flawed(device, flaw, **facts):
+    return replace(SOUND, members=(MemberDefect(device, flaw),), **facts)
+
+
+def with_deciding_witness(given):
+    """Only a node that reaches the witness can then be elected."""
+    witness = Witness("witness", "disk", votes=len(given.alive) + 1, last_man_standing=True)
+    return replace(given, cluster=replace(given.cluster, witness=witness))
+
+
+@pytest.mark.parametrize(("problem", "verdict"), [("", Verdict.MOVES), ("down", Verdict.STOPS)])
+def test_a_new_holder_that_lacks_a_member_needs_a_writer_to_record_that(problem, verdict):
+    given = situation(
+        SPREAD,
+        nodes="abcd",
+        writer="d",
+        a=replace(SOUND, witness_problem=problem),
+        c=flawed(A, Flaw.UNREACHABLE, witness_problem=problem),
+        d=flawed(B, Flaw.READ_ONLY, memory_mib=100),
+    )
+    assert outcome(with_deciding_witness(given), "b").verdict is verdict
+
+
+@pytest.mark.parametrize(("device", "verdict"), [(A, Verdict.MOVES), (D, Verdict.STOPS)])
+def test_a_takeover_counts_on_the_writer_that_another_array_brings_in(device, verdict):
+    """If d cannot write to D, the role goes to a. Only c has the memory to take over from b."""
+    small = {"memory_mib": 100}
+    a = replace(SOUND, members=(MemberDefect(C, Flaw.UNREACHABLE), MemberDefect(B, Flaw.READ_ONLY)))
+    given = situation(pool(web=("b", 5000)), pool("other", db=("a", 50)), nodes="abcd", writer="d")
+    other = given.arrays["other"]
+    members = tuple(replace(x, device=y) for x, y in zip(other.members, (C, D), strict=True))
+    facts = {
+        "a": replace(a, **small),
+        "c": flawed(A, Flaw.UNREACHABLE, witness_problem="down"),
+        "d": flawed(device, Flaw.READ_ONLY, **small),
+    }
+    arrays = given.arrays | {"other": replace(other, members=members)}
+    given = replace(given, arrays=arrays, facts=given.facts | facts)
+    assert outcome(with_deciding_witness(given), "b").verdict is verdict
