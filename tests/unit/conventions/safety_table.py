@@ -684,6 +684,8 @@ RISKS: dict[str, Fault | Declared] = {
         "A host must fail, and the hypervisor, kernel or storage must then undo its fence."),
     "md drops a member, and the host then dies": Fault(
         "A disk must fail in a way that no gate holds, and the host must die within a second."),
+    "A member fails, and the voters are lost before a disk shows it": Fault(
+        "A member must fail, the writer must lose all others, and the voters their state."),
     "A sector goes bad while another host writes it": Fault(
         "A sector must fail while another host writes it. The daemon then compares the copies."),
     "The storage is reset, and then loses power": Fault("Both must happen within 20 s."),
