@@ -135,14 +135,16 @@ SOAK_SEED := $(or $(SEED),$(shell shuf -i 1-99999999 -n 1))
 SOAK := sim-soak forecast-soak SEEDS=4000 FIRST=$(SOAK_SEED) planted soak-tests cluster DELAYS=$(SOAK_SEED) \
 	walk copy-walk pool-walk pairs WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke VM_SEED=$(SOAK_SEED)
 
-soak: ## new seeds, random delays and guests, the tests marked `soak` (95 min; SEED=n: again)
+soak: ## new seeds, random delays and guests, the tests marked `soak` (130 min; SEED=n: again)
 	@echo 'the seed of every part: make soak SEED=$(SOAK_SEED)'
 	$(MAKE) --no-print-directory --keep-going --jobs 1 $(SOAK)
 
-# pytest exits with 5 if no test has the mark.
-soak-tests: extended-tools $(READY)
+# pytest exits with 5 if no test has the mark. Each `--setup` starts many interpreters, which the
+# real-time daemons of other tests would starve.
+soak-tests: extended-tools deb-tools $(READY)
 	$(UNIT) tests/scenarios tests/sim -m soak || [ $$? = 5 ]
-	$(CLUSTER) -m soak || [ $$? = 5 ]
+	$(CLUSTER) -m soak -k 'not test_setup.py' || [ $$? = 5 ]
+	$(CLUSTER) -m soak -k test_setup.py $(SPREAD)
 
 coverage: $(READY) ## the branches of mdcluster/core/ that neither SEEDS=1000 nor a scenario reaches
 	@$(BIN)/python -c 'import coverage' 2>/dev/null \
