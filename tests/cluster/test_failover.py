@@ -64,7 +64,7 @@ def test_services_that_outlast_their_daemon_and_agent_do_not_start_elsewhere(tmp
         assert cluster.running() == cluster.group().owner == "a"
         cluster["a"].start()
         cluster.until(lambda: cluster.group().cause == "host_lost", "the services have stopped")
-        cluster.until_runs_on(cluster.group().owner)
+        cluster.until_runs_on()
 
 
 CHANGING_PROGRAM = """#!/bin/sh

@@ -134,7 +134,8 @@ def test_a_host_that_was_down_starts_the_guests_as_they_last_ran(cluster):
     cluster["a"].kill()
     cluster["b"].start()
     cluster.until(lambda: {*cluster.running().values()} in ({"b"}, {"c"}), "a takeover")
-    cluster.until_write_on(owner := cluster.group().owner, "web", "mail")
+    (owner,) = {*cluster.running().values()}  # The status of c may not show the new owner yet.
+    cluster.until_write_on(owner, "web", "mail")
     heir = cluster.libvirt[owner]
     assert heir.live_disks("web") == {"vda": "/dev/md/r5"} and not heir.definition("db")
     assert heir.state("mail") == ("installed", "installed")

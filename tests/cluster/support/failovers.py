@@ -64,12 +64,12 @@ class Failover(Cluster):
         assert (self.base / "twice").read_text() == ""
         return "".join(os.listdir(self.base / "running"))
 
-    def until_runs_on(self, node):
-        def runs():
-            return (self.group().state, self.group().owner, self.running()) == (
-                "running",
-                node,
-                node,
-            )
+    def until_runs_on(self, node=None):
+        """Wait until the services run on `node`, or by default on whichever node is chosen."""
 
-        self.until(runs, f"it runs on {node}")
+        def runs():
+            group = self.group()
+            wanted = node or group.owner
+            return (group.state, group.owner, self.running()) == ("running", wanted, wanted)
+
+        self.until(runs, f"it runs on {node or 'its owner'}")
