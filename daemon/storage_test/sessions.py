@@ -159,9 +159,12 @@ class StorageTests:
             raise StorageTestError("another storage test is running; wait until it has ended")
         session = _Session(origin, WorkerProcess(self._context(step.run)))
         self._sessions[step.run] = session
-        self._spawn(self._end_if_abandoned(step.run, session))
         log.info("storage test %s begins", step.run)
-        await session.worker.ask(step)
+        try:
+            await session.worker.ask(step)
+        finally:
+            # The command holds the test only after this step, which is slow on a busy host.
+            self._spawn(self._end_if_abandoned(step.run, session))
         return HostInfo(os.uname().release, VERSION, bool(self._settings().fence.reservations))
 
     async def _end_if_abandoned(self, run: str, session: _Session) -> None:
