@@ -39,6 +39,7 @@ from mdcluster.core.rules.forks import is_forked
 from tests.sim import exclusive, readding
 from tests.sim.bad_sectors import BadSectorModel
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, Disk
+from tests.sim.failure_records import FailureRecords
 from tests.sim.health import HealthCheck
 from tests.sim.layout import layout_of, size_blocks
 from tests.sim.lost_bits import LostBits
@@ -68,6 +69,7 @@ class Checkers:
         self.snapshots = SnapshotCheck(world)
         self.on_read = lambda array, block, value: None  # a hook for an extra check of each read
         self.lost_bits = LostBits(world)
+        self.failure_records = FailureRecords(world)
         self.bad_sectors = BadSectorModel(world)
         self.health = HealthCheck(world)
         self.scrubs = ScrubModel(world)
@@ -312,6 +314,7 @@ class Checkers:
 
     def sending(self, host: Host, effect: Send) -> None:
         """Check an outgoing message. Votes and acknowledgements must be durable by now."""
+        self.failure_records.sending(host, effect)
         message = effect.message
         if isinstance(message, ProposeReply) and message.state == "refused":
             key = self.acknowledged_proposals.get(message.proposal, ("",))[0]
@@ -350,6 +353,7 @@ class Checkers:
             self.fail(f"(4) {host.name} applies {entry.key} {entry.version} after {before}")
         self.applied_by_incarnation[where] = entry.version
         self._check_committed(host, entry)
+        self.failure_records.applied(host, entry.state)
         newest = self.applied_newest.get(entry.key)
         if newest is None or newest.version < entry.version:
             self.applied_newest[entry.key] = entry

@@ -263,6 +263,7 @@ class World:
         """Observe an event just before the host's core handles it."""
         if type(event) is PeerUp:
             self.witnesses.connected(host, event.incarnation.node)
+        self.check.failure_records.on_event(host, event)
         if self.replay_log is not None:
             self.replay_log.event(self, host, event)
 
