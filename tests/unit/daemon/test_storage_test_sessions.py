@@ -10,39 +10,57 @@ from mdcluster.config.settings import Settings
 from mdcluster.control.storage_test import StorageTestError, StorageTestOp, StorageTestStep
 from mdcluster.daemon.storage_test import sessions
 from mdcluster.runtime.remote import RemoteCalls
+from tests.timings import TIMEOUT_S
 
 
-@pytest.mark.parametrize("does_start", [True, False])
-async def test_the_wait_for_the_commands_hold_begins_after_the_workers_start(
-    monkeypatch, tmp_path, does_start
-):
-    started, ended = asyncio.Event(), asyncio.Event()
+class SlowWorker:
+    def __init__(self):
+        self.answered, self.ended = asyncio.Event(), asyncio.Event()
+        self.is_killed = False
 
-    class SlowWorker:
-        def __init__(self, context):
-            pass
+    async def ask(self, step):
+        await self.answered.wait()
+        if self.is_killed:
+            raise StorageTestError("it has ended")
 
-        async def ask(self, step):
-            await started.wait()
-            if not does_start:
-                raise StorageTestError("cannot start")
+    def kill(self):
+        self.is_killed = True
+        self.answered.set()
 
-        async def end(self):
-            ended.set()
+    async def end(self):
+        self.ended.set()
 
-    monkeypatch.setattr(sessions, "WorkerProcess", SlowWorker)
+
+@pytest.fixture
+def worker(monkeypatch):
+    made = SlowWorker()
+    monkeypatch.setattr(sessions, "WorkerProcess", lambda context: made)
     monkeypatch.setattr(sessions, "HOLD_POLL_S", 0)
-    calls = RemoteCalls("a", lambda *_: False)
-    view = SimpleNamespace(me=SimpleNamespace(node="a"))
-    tests = sessions.StorageTests(calls, lambda: view, Settings, tmp_path / "socket")
-    monkeypatch.setattr(tests, "_clean_up", tests._end)
-    calls.serve(sessions.STORAGE_TEST, tests._on_step)
+    return made
 
+
+@pytest.fixture
+def begin(worker, tmp_path):
+    """Return a function that begins a test which no command ever holds."""
+    calls, view = RemoteCalls("a", lambda *_: False), SimpleNamespace(me=SimpleNamespace(node="a"))
+    tests = sessions.StorageTests(calls, lambda: view, Settings, tmp_path / "socket")
+    tests._clean_up = tests._end
     step = StorageTestStep(str(uuid4()), StorageTestOp.BEGIN)
-    begin = asyncio.create_task(sessions.send_step(calls, "a", step))
+    return lambda: asyncio.create_task(tests._on_step("a", step))
+
+
+async def test_the_wait_for_the_command_begins_after_the_workers_start(worker, begin):
+    step = begin()
     for _ in range(100 * sessions.HOLD_MISSES_MAX):
         await asyncio.sleep(0)
-    assert not ended.is_set()
-    started.set()
-    await asyncio.wait_for(ended.wait(), 10)
-    assert (begin.exception() is None) == does_start
+    assert not worker.ended.is_set()
+    worker.answered.set()
+    await step
+    await asyncio.wait_for(worker.ended.wait(), TIMEOUT_S)
+
+
+async def test_a_worker_that_never_starts_does_not_block_the_next_test(worker, begin, monkeypatch):
+    monkeypatch.setattr(sessions, "STEP_TIMEOUT_S", 0.01)
+    with pytest.raises(StorageTestError):
+        await asyncio.wait_for(begin(), TIMEOUT_S)
+    await asyncio.wait_for(worker.ended.wait(), TIMEOUT_S)
