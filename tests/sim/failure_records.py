@@ -15,15 +15,17 @@ from mdcluster.core.model.array import ArrayState, MemberState
 class FailureRecords:
     def __init__(self, world):
         self.world = world
-        self._unable = defaultdict(set)  # by array: the nodes without a good answer to a probe
+        self._unable = defaultdict(set)  # by array: the nodes and members without a good probe
         self._excused = defaultdict(set)  # by array: the nodes that may go on without the record
 
     def sending(self, host, effect):
         message = effect.message
         if type(message) is Probe:
-            self._unable[message.array] |= {effect.to, *_silent_nodes(host)}
+            nodes = (effect.to, *_silent_nodes(host))
+            self._unable[message.array].update((node, message.device) for node in nodes)
         elif type(message) is ApplyEntry and isinstance(state := message.entry.state, ArrayState):
-            unable = self._unable.pop(state.uuid, set())
+            probes, in_sync = self._unable.pop(state.uuid, ()), {m.device for m in state.in_sync}
+            unable = {node for node, device in probes if device in in_sync}
             if self._unrecorded(state):
                 self._excused[state.uuid] |= unable | _silent_nodes(host)
             else:
@@ -35,7 +37,7 @@ class FailureRecords:
         elif type(event) is Received and type(reply := event.message) is ProbeReply:
             round_ = host.core.term and host.core.term.rounds.rounds.get(reply.op)
             if round_ and not reply.problem:
-                self._unable[round_.array].discard(event.sender.node)
+                self._unable[round_.array].discard((event.sender.node, round_.message.device))
 
     def applied(self, host, state):
         if not isinstance(state, ArrayState) or host.incarnation not in state.running:
@@ -65,5 +67,11 @@ class FailureRecords:
 
 
 def _silent_nodes(host):
-    term = host.core.term
-    return {*term.detector.suspects, *(x.node for x in term.detector.fenced)} if term else set()
+    if not host.core.term:
+        return set()
+    detector = host.core.term.detector
+    return {
+        x.node
+        for x in detector.running_incarnations() - {host.incarnation}
+        if detector.is_silent(x)
+    }
