@@ -1,29 +1,18 @@
 """A real daemon replaces a real agent of the previous release, under running services."""
 
-import os
-import select
 import signal
-import subprocess
-from contextlib import contextmanager
 from itertools import groupby
 
 import pytest
 
-from mdcluster.host import linux_calls
 from tests import released
 from tests.cluster.support.failovers import Failover
+from tests.cluster.support.harness import TIMEOUT_S
+from tests.cluster.support.old_agents import old_agent
 
 pytestmark = pytest.mark.cluster
 
-# The imports come first, so that this agent is ready before the daemon can launch its own.
-OLD_AGENT = """
-import pathlib, sys
-from mdcluster.daemon._failover.main import main
-print(flush=True)
-input()
-sys.exit(main(pathlib.Path(sys.argv[1])))
-"""
-# It also records each call, and waits while the file "slow" exists.
+# The start of a program that records each call, and waits while the file "slow" exists.
 PROLOGUE = """#!/bin/sh
 echo "$MDCLUSTER_NODE $MDCLUSTER_ACTION" >>"${0%/*}/calls"
 while test -e "${0%/*}/slow"; do sleep 0.1; done
@@ -50,23 +39,6 @@ def calls(cluster):
     return (cluster.base / "calls").read_text().splitlines()
 
 
-@contextmanager
-def old_agent(cluster, python, node):
-    """Put an agent of the previous release in the place of the node's agent."""
-    command = [*python, "-c", OLD_AGENT, cluster.mailbox(node).run_dir]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as agent:
-        try:
-            agent.stdout.readline()
-            with open(linux_calls.pidfd_open(cluster.agent_pid(node))) as current:
-                linux_calls.pidfd_send_signal(current.fileno(), signal.SIGKILL)
-                select.select([current], [], [])
-            os.write(agent.stdin.fileno(), b"\n")
-            cluster.until(lambda: cluster.agent_pid(node) == agent.pid, "the old agent runs")
-            yield agent
-        finally:
-            agent.kill()
-
-
 def until_replaced(cluster, node, agent):
     cluster.until(lambda: cluster.agent_pid(node) not in (0, agent.pid), "a new agent runs")
     assert agent.wait() == -signal.SIGTERM
@@ -87,10 +59,8 @@ def test_the_services_keep_running_while_the_agent_is_replaced(cluster, old_pyth
 
 def test_the_new_agent_stops_the_services_of_a_daemon_that_dies_meanwhile(cluster, old_python):
     with old_agent(cluster, old_python, "a") as agent:
-        with open(linux_calls.pidfd_open(agent.pid)) as pidfd:
-            assert select.select([pidfd], [], [], 60)[0]
+        assert agent.wait(TIMEOUT_S) == -signal.SIGTERM
         cluster["a"].kill()
-        assert agent.wait() == -signal.SIGTERM
     cluster.until_runs_on("b")
     # The lease may end while the agent still waits for a daemon. That pause also runs the stop.
     assert [call for call, _ in groupby(calls(cluster))] == ["a start", "a stop", "b start"]

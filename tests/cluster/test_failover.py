@@ -137,11 +137,11 @@ def test_programs_that_fail(tmp_path):
         assert "start_program has exited with code 3" in refusal(cluster, "c", "--failover", "r")
         cluster.until(lambda: cluster.group().earlier_failures, "the tries go on")
         assert mdcadm(cluster, "c", "--cluster", "--test").returncode
+        (tmp_path / "fail-start").unlink()
+        cluster.until(lambda: cluster.group().state == "running", "it starts without a command")
         cluster.program.chmod(0o644)
         assert "the failover of r: " in mdcadm(cluster, "c", "--doctor", "--json").stdout
         cluster.program.chmod(0o755)
-        (tmp_path / "fail-start").unlink()
-        cluster.until(lambda: cluster.group().state == "running", "it starts without a command")
         cluster.command("--failover-move", "r", "a")
         cluster.until_runs_on("a")
 

@@ -4,13 +4,10 @@ The arrays of the embedded driver end with their daemon, so an owner's guests mo
 upgraded.
 """
 
-import os
 import random
 import select
 import shutil
 import signal
-import subprocess
-from contextlib import contextmanager
 
 import pytest
 
@@ -19,27 +16,19 @@ from mdcluster.failover.guests.bundles import expanded
 from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.sets import StoredSets, failovers_with_sets
 from mdcluster.failover.model.records import Mailbox
-from mdcluster.host import linux_calls
 from tests import released
 from tests.cluster.support.commands import create, refusal
 from tests.cluster.support.fork_server import run
 from tests.cluster.support.guests import DISKS, Hypervisors
 from tests.cluster.support.harness import TIMEOUT_S, Cluster
 from tests.cluster.support.mixed_releases import CURRENT_PYTHON, ReleaseDaemon
+from tests.cluster.support.old_agents import old_agent
 from tests.support.mock_libvirt import guest_xml
 
 pytestmark = pytest.mark.cluster
 
 RELEASE = "f248598c"
 DELAY = "fence_delay_ms = 3000"
-# The imports come first, so that this agent is ready before the daemon can launch its own.
-OLD_AGENT = """
-import pathlib, sys
-from mdcluster.daemon._failover.main import main
-print(flush=True)
-input()
-sys.exit(main(pathlib.Path(sys.argv[1])))
-"""
 
 
 class Upgrading(Hypervisors):
@@ -145,21 +134,8 @@ class Upgrading(Hypervisors):
     def agent_pid(self, node):
         return int((Mailbox(self[node].socket.parent).directory / "pid").read_text() or 0)
 
-    @contextmanager
     def old_agent(self, node):
-        """Put an agent of release 0.9 in the place of the node's agent."""
-        command = [*self.old_python, "-c", OLD_AGENT, self[node].socket.parent]
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as agent:
-            try:
-                agent.stdout.readline()
-                with open(linux_calls.pidfd_open(self.agent_pid(node))) as current:
-                    linux_calls.pidfd_send_signal(current.fileno(), signal.SIGKILL)
-                    select.select([current], [], [])
-                os.write(agent.stdin.fileno(), b"\n")
-                self.until(lambda: self.agent_pid(node) == agent.pid, "the old agent runs")
-                yield agent
-            finally:
-                agent.kill()
+        return old_agent(self, self.old_python, node)
 
 
 @pytest.fixture(scope="module")

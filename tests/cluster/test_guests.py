@@ -91,7 +91,10 @@ def test_a_guest_is_restarted_or_reported_while_the_others_stay(cluster):
     a.switch("web.io-error")
     cluster.until_states(web="io_error", db="running")
     assert "the guest web is paused after an I/O error on a" in cluster.report("--why")
-    assert json.loads(cluster.report("--cluster", "--json"))["health"] == "degraded"
+    cluster.until(
+        lambda: json.loads(cluster.report("--cluster", "--json"))["health"] == "degraded",
+        "it is degraded",
+    )
     assert "GuestDown" in cluster.report("--monitor", "--scan", "--oneshot", "--json")
     a.switch("web.io-error", False)
     a.virsh("resume", "web")

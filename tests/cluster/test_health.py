@@ -51,7 +51,7 @@ def test_lost_redundancy_of_running_and_stopped_arrays(admin):
             admin.cluster.stop_array("r")
         admin.cure("c")
         if cure:
-            assert admin("a", "--cluster", "--test", code=1)
+            admin.until_degraded("a")
             admin.cure("c")
         admin.verify(*"abc")
         admin.until_all_show("healthy")
@@ -102,7 +102,7 @@ def test_a_cleanly_stopped_node_needs_no_fencing(admin, one_command):
         cluster[name].start()
     admin.verify(*"ab")
     assert pattern_io(cluster, "write -P 7 0 4k")
-    assert "c: the node does not answer" in admin("a", "--cluster", "--test", code=1)
+    assert "c: the node does not answer" in admin.until_degraded("a")
     assert all(line["event"] != "node_fenced" for d in cluster.live_daemons for line in d.log_lines)
     cluster["c"].start()
     admin.verify(*"abc")

@@ -87,8 +87,7 @@ def cut_the_link(cluster, load):
 
     for daemon in cluster.live_daemons:
         (daemon.faults / "cut").touch()
-    cluster.until(lambda: waiting_for("fencing"), "one side wants the other fenced")
-    (winner,) = waiting_for("fencing")
+    (winner,) = cluster.until(lambda: waiting_for("fencing"), "one side wants the other fenced")
     (loser,) = (daemon for daemon in cluster.live_daemons if daemon is not winner)
     cluster.until(lambda: loser in waiting_for("lease"), "the other side suspends its writes")
     load.await_progress(winner.name)

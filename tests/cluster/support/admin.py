@@ -65,6 +65,17 @@ class Admin:
         for daemon in self.cluster.live_daemons:
             self.cluster.until(lambda d=daemon: self._shows(d.name, health), f"all say {health}")
 
+    def until_degraded(self, node):
+        """Return the report of `--cluster --test`. A stall of the machine can end a short lease,
+        and the cluster is then blocked for a moment."""
+
+        def report():
+            code, out, err = self._mdcadm(self.cluster[node], "--cluster", "--test")
+            assert code, out + err
+            return code == 1 and out + err
+
+        return self.cluster.until(report, "the cluster is degraded")
+
     def waits(self, node):
         why = json.loads(self(node, "--why", "--json"))
         return why["waiting"] + why["problems"]

@@ -92,7 +92,13 @@ class Hypervisors(Cluster):
 
     def running(self):
         """Return the node of each guest that has a process."""
-        found = [(x, node) for node, libvirt in self.libvirt.items() for x in libvirt.running()]
+
+        def processes():
+            return [(x, node) for node, libvirt in self.libvirt.items() for x in libvirt.running()]
+
+        # The hosts are read in turn, so a guest that moves meanwhile appears on two of them.
+        if len(dict(found := processes())) < len(found):
+            found = processes()
         assert len(dict(found)) == len(found), f"a guest runs twice: {found}"
         return dict(found)
 
