@@ -67,7 +67,7 @@ class FailureRecords:
 
 
 def _silent_nodes(host):
-    if not host.core.term:
+    if not (host.core and host.core.term):
         return set()
     detector = host.core.term.detector
     return {
