@@ -104,6 +104,7 @@ FOUND_WITH_ANY = {
     "a tie is decided before the failure of a shared member": 200823656,
     "two bidders keep each other off the witness": 200824203,
     "the last member is read-only for the writer, and its user cannot be elected": 201301235,
+    "a survivor without a journal is fenced for the resync": 201305950,
 }
 
 

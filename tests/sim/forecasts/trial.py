@@ -3,9 +3,11 @@
 from dataclasses import dataclass
 from functools import partial
 from random import Random
+from unittest.mock import patch
 
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.rules.forecast import forecast as forecasting
+from mdcluster.core.rules.forecast import queues
 from mdcluster.core.rules.forecast.accesses import Access
 from mdcluster.core.rules.forecast.cables import VARIANTS
 from mdcluster.core.rules.forecast.outcomes import Loss, LossKind, Outcome
@@ -86,7 +88,9 @@ def run_trial(seed, replay_log=None, favourite="", draw=ANY):
     situation = defects.situation()
     possible = (*forecasting.losses(situation), *forecasting.double_losses(situation))
     loss = _random_loss(rng, cluster, [one for one in possible if one.kind in draw.losses])
-    table = forecasting.forecast(situation, [loss])
+    # Simulated arrays start at once, however many there are.
+    with patch.object(queues, "TAKEOVER_PER_ARRAY_MS", 0):
+        table = forecasting.forecast(situation, [loss])
     world.log(None, "suffers", loss, "with", cluster.writer.name, "as the writer")
     before, lost_us = cluster.arrays, world.now_us
     effects = _record_effects(world.hosts)
@@ -126,6 +130,10 @@ def _await_the_end(cluster, before):
     world = cluster.world
     lost_us = led_us = troubled_us = world.now_us
     end_us = lost_us + _patience_us(cluster.setup)
+    if any(
+        host.store_full for host in world.hosts
+    ):  # Such a host is evicted after the first fence.
+        end_us += _patience_us(cluster.setup)
     limit_us = end_us + ELECTIONS_US
     while world.now_us < end_us:
         world.run_until(world.now_us + SECOND_US)
@@ -142,6 +150,8 @@ def _await_the_end(cluster, before):
 def _has_recovered(cluster, before, lost_us):
     """Whether the array takes writes, and lists no node or member that it has lost."""
     world, state = cluster.world, cluster.world.array(before.uuid)
+    if any(x.dirty for x in state.slots) and any(x.store_full for x in cluster.users(state)):
+        return False  # The resync cannot begin before that user is fenced.
     disks = [world.disk_of(member.device) for member in state.writable]
     return _fate(cluster, before, lost_us).nodes and all(
         world.network.can_ping(cluster.writer, host) and disk.is_writable_by(host.index)

@@ -394,8 +394,8 @@ class _Future:
         the array active, or None.
 
         One reason is that the owner has lost its network carrier, and is unfit for the array's
-        failover. The other is that a node cannot write its journal when an election or the failure
-        of a member requires that.
+        failover. The other is that a node cannot write its journal when an election, the failure
+        of a member or a resync requires that.
         """
         index, failover = self._index, self._index.failovers.get(state.uuid)
         for one in () if self._term.side.has_carrier else index.facts[staying[0]].unfit:
@@ -410,13 +410,15 @@ class _Future:
         )
 
     def _must_commit(self, node: str) -> bool:
-        """Return whether the loss makes a member fail in an array that is active on `node`.
-
-        The node must then store the commit that records the failure.
-        """
-        index = self._index
-        states = (x for x in index.in_use.values() if node in map(index.name_of, x.running))
-        return any(quorum.failing_members(index, self._term.side, state) for state in states)
+        """Return whether `node` must store a commit, or be fenced: an array that is active on it
+        loses a member, or needs a resync after the fence of another user."""
+        index, term = self._index, self._term
+        states = [x for x in index.in_use.values() if node in map(index.name_of, x.running)]
+        if any(quorum.failing_members(index, term.side, state) for state in states):
+            return True
+        lost = {index.name_of(one) for x in states for one in x.running} - term.side.nodes
+        # If commits stall, the quorum needs the node, and the resync waits instead.
+        return not term.stall and any(self._fences.of(x).fenced_ms is not None for x in lost)
 
     def _go_on(
         self, state: ArrayState, staying: list[str], silent: list[str], lost: set[DeviceId]
