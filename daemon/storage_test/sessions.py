@@ -160,13 +160,13 @@ class StorageTests:
         session = _Session(origin, WorkerProcess(self._context(step.run)))
         self._sessions[step.run] = session
         log.info("storage test %s begins", step.run)
-        # A test ends only after its current step, so a worker that hangs here would block the next.
+        # A session cannot end during a step, so a worker that hangs here would block later tests.
         deadline = asyncio.get_running_loop().call_later(STEP_TIMEOUT_S, session.worker.kill)
         try:
             await session.worker.ask(step)
             deadline.cancel()
         finally:
-            # The command holds the test only after this step, which is slow on a busy host.
+            # mdcadm sends HOLD only after this step, so the test cannot look abandoned before now.
             self._spawn(self._end_if_abandoned(step.run, session))
         return HostInfo(os.uname().release, VERSION, bool(self._settings().fence.reservations))
 

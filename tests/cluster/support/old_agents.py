@@ -4,8 +4,8 @@ import signal
 import subprocess
 from contextlib import contextmanager
 
-# The daemon replaces a dead agent within a moment. So this one ends it only when it is ready to
-# take the lock, and at a priority that the real-time daemons cannot starve.
+# The daemon replaces a dead agent within a moment. So the old agent kills the current one itself,
+# after its imports, and at a priority that the real-time daemons cannot starve.
 PROGRAM = """
 import contextlib, os, pathlib, select, signal, sys
 from mdcluster.daemon._failover.main import main

@@ -130,9 +130,8 @@ def _await_the_end(cluster, before):
     world = cluster.world
     lost_us = led_us = troubled_us = world.now_us
     end_us = lost_us + _patience_us(cluster.setup)
-    if any(
-        host.store_full for host in world.hosts
-    ):  # Such a host is evicted after the first fence.
+    # A host with a full journal may be fenced too, but only after the lost one.
+    if any(host.store_full for host in world.hosts):
         end_us += _patience_us(cluster.setup)
     limit_us = end_us + ELECTIONS_US
     while world.now_us < end_us:
