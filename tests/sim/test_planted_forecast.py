@@ -4,13 +4,15 @@ from collections import Counter
 
 import pytest
 
-from mdcluster.core.rules.forecast import copies, quorum, successor
+from mdcluster.core.rules.forecast import copies, forecast, quorum, successor
 from mdcluster.core.rules.forecast.cables import VARIANTS
 from mdcluster.core.rules.forecast.fences import FenceResult, Fences
 from tests.sim.catching import HINTS
 from tests.sim.forecasts.judging import (
+    LOST_TERM,
     MINIMUM_COUNTS,
     STOPS,
+    SURVIVALS,
     WRONG_STOP,
     WRONG_SURVIVAL,
     WRONG_TIME,
@@ -113,6 +115,27 @@ def test_a_seed_that_once_promised_too_much(story):
     assert not score(FOUND_WITH_ANY[story]).counts[WRONG_SURVIVAL]
 
 
+WRONG_TIMES_FOUND = {
+    "a new writer waits for the report of a candidate without a journal": 201311011,
+    "a split vote lets the old writer win again": 201311216,
+    "only the earliest bid wins the tie": 201309998,
+    "a short pause begins between two writes": 201310878,
+    "a node without a journal reboots, and must not bid": 201309913,
+}
+
+
+@pytest.mark.parametrize("story", WRONG_TIMES_FOUND)
+def test_a_seed_that_once_had_a_wrong_time(story):
+    assert score(WRONG_TIMES_FOUND[story]).errors == []
+
+
+def test_a_repeated_election_does_not_excuse_a_time_that_is_too_short_anyway(monkeypatch):
+    seed = WRONG_TIMES_FOUND["a split vote lets the old writer win again"]
+    assert score(seed).counts[LOST_TERM]
+    monkeypatch.setattr(forecast, "released_ms", lambda *_: 1000)
+    assert score(seed).counts[WRONG_TIME]
+
+
 @pytest.mark.parametrize(
     ("counts", "passes"),
     [
@@ -120,9 +143,11 @@ def test_a_seed_that_once_promised_too_much(story):
         ({WRONG_STOP: 51}, False),
         ({WRONG_SURVIVAL: 1}, False),
         ({WRONG_TIME: 1}, False),
+        ({LOST_TERM: 5}, True),
+        ({LOST_TERM: 6}, False),
         ({"defect twin": 0}, False),
     ],
 )
 def test_the_criteria_of_a_run(counts, passes):
-    enough = dict.fromkeys(("seeds", STOPS, *MINIMUM_COUNTS), 1000)
+    enough = dict.fromkeys(("seeds", STOPS, SURVIVALS, *MINIMUM_COUNTS), 1000)
     assert (failures(Counter(enough | counts)) == []) == passes

@@ -165,6 +165,7 @@ class Cluster:
         self.hosts = {host.name: host for host in world.hosts}
         self.twins = {host: set() for host in world.hosts}
         self.broken_drivers = set()
+        self.self_checks = {}  # by host: the event that its trials produce, also after a reboot
         self._has_addresses_on_cable = seed % 3 > 0
         self.applications = world.workload = _Applications(world)
         self.agents = world.failovers = _Agents(world)
@@ -188,6 +189,8 @@ class Cluster:
             unowned_sync_delay_ms=5000,
         )
         host.later(1000, self.agents.work, host)
+        if host in self.self_checks:
+            host.later(1000, host.deliver, self.self_checks[host])
         return core
 
     @property
@@ -250,10 +253,12 @@ class Cluster:
         self.transfer_to(self.hosts[rng.choice(best)])
 
     def rig_elections(self, favourite):
+        timing = self.setup.timing
+        first_ms = timing.election_min_ms if favourite.is_early else timing.election_max_ms
         for host in self.world.hosts:
-            timeout_ms = self.setup.timing.election_max_ms * (1 if host.name == favourite else 2)
+            timeout_ms = first_ms if host.name == favourite.name else 2 * timing.election_max_ms
             host.core.election._timeout_ms = lambda timeout_ms=timeout_ms: timeout_ms
-        self._rig_ties(favourite)
+        self._rig_ties(favourite.name)
 
     def _rig_ties(self, favourite):
         """The writer finds the favourite's bid renewed at each access, and sees no other bid."""

@@ -308,7 +308,9 @@ class Defects:
         situation = self.situation()
         for name, facts in situation.facts.items():
             checks = checks_of(situation.cluster, situation.arrays, facts)
-            self._cluster.hosts[name].deliver(SelfChecked(checks))
+            host = self._cluster.hosts[name]
+            self._cluster.self_checks[host] = event = SelfChecked(checks)
+            host.deliver(event)
 
     def _found(self, access, finding):
         return type(finding)() if access is self._untried else finding

@@ -5,8 +5,9 @@ from dataclasses import dataclass, field
 
 from mdcluster.core.rules.forecast.facts import Provider
 from mdcluster.core.rules.forecast.outcomes import LossKind, Obstacle, Verdict
+from tests.sim.forecasts.cluster import WRITE_INTERVAL_US
 from tests.sim.forecasts.defects import KINDS
-from tests.sim.forecasts.trial import ANY, run_trial
+from tests.sim.forecasts.trial import ANY, Favourite, run_trial
 
 # Unit tests have these.
 UNREACHED_OBSTACLES = (Obstacle.NOT_A_VOTER, Obstacle.OLD_FACTS, Obstacle.NO_ROOM)
@@ -14,6 +15,8 @@ RIGHT_STOPS_MIN = 0.95
 TOLERANCE, TOLERANCE_MS = 0.2, 2000
 WRONG_SURVIVAL, WRONG_STOP, WRONG_TIME = "wrong survivals", "wrong stops", "wrong times"
 VIOLATION, SLOWER_ELECTION = "violations", "times of a slower election"
+LOST_TERM = "times missed by a repeated election"
+LOST_TERMS_MAX = 0.005
 SURVIVALS, STOPS = "survivals", "forecast stops"
 MINIMUM_COUNTS = {
     **{f"loss of {kind}": 0.015 for kind in LossKind},
@@ -50,21 +53,28 @@ def judge(trial):
     for uuid, (outcome, fate) in trial.arrays.items():
         result.counts.update(_names(trial.setup, outcome))
         kind = _error(outcome, fate)
-        if kind == WRONG_TIME and outcome.is_worst_case and _is_slowest_election(trial, uuid):
-            result.counts[SLOWER_ELECTION] += 1
+        if kind == WRONG_TIME and (excuse := _excuse(trial, uuid)):
+            result.counts[excuse] += 1
         elif kind:
             result.blame(kind, f"{uuid}, {trial.loss}, {trial.defects}: {outcome}, but {fate}")
     return result
 
 
-def _is_slowest_election(trial, uuid):
-    """Whether the forecast has the time that the loss takes if another node wins the election."""
+def _excuse(trial, uuid):
+    """Return the luck of the election that explains a wrong time, or ''."""
     outcome, fate = trial.arrays[uuid]
-    others = (
-        run_trial(trial.seed, favourite=spec.name, draw=trial.draw) for spec in trial.setup.specs
-    )
+    if fate.time_ms < outcome.time_ms:
+        excuse = SLOWER_ELECTION if outcome.is_worst_case else ""
+    else:
+        excuse = LOST_TERM if trial.has_lost_term else ""
+    return excuse if excuse and _holds_with_some_winner(trial, uuid) else ""
+
+
+def _holds_with_some_winner(trial, uuid):
+    favourites = (Favourite(x.name, early) for early in (False, True) for x in trial.setup.specs)
+    others = (run_trial(trial.seed, favourite=one, draw=trial.draw) for one in favourites)
     fates = (other.arrays[uuid][1] for other in others if other.loss == trial.loss)
-    return fate.time_ms < outcome.time_ms and any(not _error(outcome, one) for one in fates)
+    return any(not _error(trial.arrays[uuid][0], one) for one in fates)
 
 
 def _names(setup, outcome):
@@ -87,12 +97,16 @@ def _error(outcome, fate):
     is_as_told = (fate.nodes, fate.has_moved) == (outcome.nodes, outcome.verdict is Verdict.MOVES)
     if not (is_as_told or outcome.is_worst_case):
         return WRONG_SURVIVAL
-    is_near = abs(outcome.time_ms - fate.time_ms) <= max(TOLERANCE * fate.time_ms, TOLERANCE_MS)
+    # A pause is seen only from the next write on.
+    unseen_ms = 0 if fate.has_moved else WRITE_INTERVAL_US // 1000
+    tolerance_ms = max(TOLERANCE * fate.time_ms, TOLERANCE_MS)
+    is_near = -tolerance_ms <= outcome.time_ms - fate.time_ms <= tolerance_ms + unseen_ms
     return "" if is_near else WRONG_TIME
 
 
 def summary(counts):
-    names = (SURVIVALS, WRONG_SURVIVAL, STOPS, WRONG_STOP, WRONG_TIME, SLOWER_ELECTION, VIOLATION)
+    times = (WRONG_TIME, SLOWER_ELECTION, LOST_TERM)
+    names = (SURVIVALS, WRONG_SURVIVAL, STOPS, WRONG_STOP, *times, VIOLATION)
     return ", ".join(f"{counts[name]} {name}" for name in ("seeds", *names))
 
 
@@ -104,6 +118,8 @@ def failures(counts):
     stops = counts[STOPS]
     if stops - counts[WRONG_STOP] < RIGHT_STOPS_MIN * stops:
         found.append(f"FAILED: {counts[WRONG_STOP]} of {stops} stops did not happen")
+    if counts[LOST_TERM] > LOST_TERMS_MAX * counts[SURVIVALS]:
+        found.append(f"FAILED: {counts[LOST_TERM]} {LOST_TERM}")
     for name, share in MINIMUM_COUNTS.items():
         if counts[name] < (least := int(share * counts["seeds"])):
             found.append(f"VOID: {counts[name]} times {name}, expected {least}")

@@ -48,6 +48,14 @@ ANY = Draw()
 
 
 @dataclass(frozen=True)
+class Favourite:
+    """The node that is to win an election or a tie after the loss."""
+
+    name: str
+    is_early: bool  # it has the shortest election timeout, and otherwise the longest
+
+
+@dataclass(frozen=True)
 class Fate:
     """What has become of an array. It has stopped if `nodes` is empty."""
 
@@ -66,10 +74,10 @@ class Trial:
     arrays: dict[str, tuple[Outcome, Fate]]
     draw: Draw
     effects: frozenset[type]  # all that the nodes have emitted since the loss
+    has_lost_term: bool  # an election after the loss has had no winner, as after a split vote
 
 
-def run_trial(seed, replay_log=None, favourite="", draw=ANY):
-    """`favourite` names the node that is to win an election or a tie after the loss."""
+def run_trial(seed, replay_log=None, favourite=None, draw=ANY):
     rng = Random(f"forecast {seed}")
     cluster = Cluster(seed, random_setup(rng), replay_log)
     world, defects = cluster.world, Defects(cluster, rng, draw.untried)
@@ -93,13 +101,15 @@ def run_trial(seed, replay_log=None, favourite="", draw=ANY):
         table = forecasting.forecast(situation, [loss])
     world.log(None, "suffers", loss, "with", cluster.writer.name, "as the writer")
     before, lost_us = cluster.arrays, world.now_us
-    effects = _record_effects(world.hosts)
+    effects, term = _record_effects(world.hosts), max(world.check.gate_terms)
     _inflict(cluster, loss)
     cluster.applications.write_everywhere()
     _await_the_end(cluster, before.values())
     world.check.periodic()
     arrays = {x: (table[loss][x], _fate(cluster, before[x], lost_us)) for x in table[loss]}
-    return Trial(seed, cluster.setup, kinds, loss, arrays, draw, frozenset(effects))
+    led = world.check.gate_terms
+    has_lost_term = any(one not in led for one in range(term, max(led)))
+    return Trial(seed, cluster.setup, kinds, loss, arrays, draw, frozenset(effects), has_lost_term)
 
 
 def _record_effects(hosts):

@@ -485,7 +485,7 @@ class _Future:
             failover, cause=model.Cause.HOST_LOST, former_owner=owners[0], failed_move=""
         )
         succession = Succession(index, failover, term.side, failed, self._pools.too_small(failover))
-        takeover = succession.among(term.side.nodes)
+        takeover = succession.among(term.side.nodes, is_new_term=term.elected_ms > 0)
         if isinstance(takeover, OutcomeCause):
             return takeover
         if isinstance(start_ms := self._released_ms(owners), OutcomeCause):

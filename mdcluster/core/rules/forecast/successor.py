@@ -51,10 +51,12 @@ class Succession:
         self._wait_ms = 0
         self._costs: list[OutcomeCause] = []
 
-    def among(self, nodes: Set[str]) -> Takeover | OutcomeCause:
+    def among(self, nodes: Set[str], *, is_new_term: bool = False) -> Takeover | OutcomeCause:
         index, situation = self._index, self._index.situation
         eligible = policy.eligible_nodes(situation.cluster, self._failover, sorted(nodes))
         ready = [name for name in eligible if not index.facts[name].agent_problem]
+        # A node that cannot store the new term never reports, and the writer waits for that report.
+        awaits_report = is_new_term and unstorable(index, eligible) is not None
         refusals: dict[str, OutcomeCause] = {}
         while not policy.gives_up(self._failover):
             left = [name for name in ready if name not in refusals]
@@ -65,7 +67,7 @@ class Succession:
                 refusals[node] = refusal
                 continue
             awaits_agent = ready != eligible and policy.awaits_agents(self._failover)
-            absent_ms = situation.timing.evict_ms if awaits_agent else 0
+            absent_ms = situation.timing.evict_ms if awaits_agent or awaits_report else 0
             self._wait_ms += max(policy.pause_ms(self._failover, situation.timing), absent_ms)
             if not (unfit := unfitness(index, self._failover, node)):
                 return self.takeover(node)
