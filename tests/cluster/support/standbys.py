@@ -23,7 +23,9 @@ class Standbys(Cluster):
 
     def __init__(self, base, settings="", *, agent=False):
         (base / "running").mkdir()
-        super().__init__(base, settings=f"{settings}\n[timing]\nretry_max_ms = 100\n")
+        # A forecast depends on the writer, which a short lease would change on a busy machine.
+        settings += "\n[timing]\nretry_max_ms = 100\n"
+        super().__init__(base, settings=settings, default_timings=True)
         for name, daemon in self.daemons.items():
             (base / f"san-{name}").mkdir()
             program = self._script(f"service-{name}", SERVICE)
