@@ -37,7 +37,7 @@ HELP_TOPICS := \
 	'Longer tests: test-extended soak fuzz' \
 	'The simulator: planted forecasts sim-soak coverage' \
 	'Random walks: walk copy-walk pool-walk pairs kernel-walk kernel-pairs' \
-	'Guests with real kernels: vm-core vm vm-smoke vm-fixed vm-soak lab' \
+	'Guests with real kernels: vm-core vm vm-smoke vm-fixed vm-counts vm-soak lab' \
 	'Figures and pictures: bench vm-bench plot screenshot' \
 	'Installation: deb upgrade-check install install-host uninstall' \
 	'Tools for the tests: tools extended-tools vm-tools'
@@ -63,7 +63,7 @@ UNIT_PARTS := $(addprefix unit-,rest $(UNIT_FOLDERS))
 QUICK := -m 'not extended and not soak'
 EXTENDED := -m 'extended and not soak'
 PLANTED_SCENARIOS := tests/scenarios/planted
-.PHONY: $(CHECKS) $(UNIT_PARTS) test-without-cluster soak soak-tests coverage vm-fixed uml-tools
+.PHONY: $(CHECKS) $(UNIT_PARTS) test-without-cluster soak soak-tests coverage vm-fixed vm-counts uml-tools
 
 check: $(READY) ## lint, types, scenarios and some seeds (1 min)
 	@$(MAKE) $(TOGETHER) $(CHECKS)
@@ -110,7 +110,6 @@ kernel-walk-lane:
 beside-kernel-walk:
 	nice -n 19 $(BIN)/pytest -q -m 'not soak' $(PLANTED_SCENARIOS)
 
-# The walks come first, since their real-time daemons would disturb the later test of many arrays.
 # The simulator's planted bugs test only its checkers, and are left to `make soak`.
 beside-guests:
 	$(ALONE) copy-walk pool-walk-fixed pairs-fixed WALK_SEED=1 WALK_STEPS=60
@@ -133,9 +132,9 @@ ci-real:
 
 SOAK_SEED := $(or $(SEED),$(shell shuf -i 1-99999999 -n 1))
 SOAK := sim-soak forecast-soak SEEDS=4000 FIRST=$(SOAK_SEED) planted soak-tests cluster DELAYS=$(SOAK_SEED) \
-	walk copy-walk pool-walk pairs WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke VM_SEED=$(SOAK_SEED)
+	walk copy-walk pool-walk pairs WALK_S=360 WALK_SEED=$(SOAK_SEED) vm-smoke vm-counts VM_SEED=$(SOAK_SEED)
 
-soak: ## new seeds, random delays and guests, the tests marked `soak` (130 min; SEED=n: again)
+soak: ## new seeds, random delays and guests, the tests marked `soak` (135 min; SEED=n: again)
 	@echo 'the seed of every part: make soak SEED=$(SOAK_SEED)'
 	$(MAKE) --no-print-directory --keep-going --jobs 1 $(SOAK)
 
@@ -291,6 +290,9 @@ vm-smoke: vm-tools $(READY) ## a two-guest proof and a few other tests, drawn at
 vm-fixed: uml-tools $(READY) ## CI's sample: the kernel driver and the two-guest proofs, in User-Mode Linux
 	MDCLUSTER_VM_ACCEL=uml MDCLUSTER_VM_KERNEL=6.1 MDCLUSTER_VM_SEED=1 \
 		$(BIN)/pytest --instafail -v --durations=6 -m fixed tests/vm
+
+vm-counts: uml-tools $(READY) ## the daemons' work with 2 and 16 arrays, in User-Mode Linux (5 min)
+	MDCLUSTER_VM_ACCEL=uml MDCLUSTER_VM_KERNEL=6.1 $(BIN)/pytest --instafail -v tests/vm/test_many_arrays.py
 
 lab: vm-tools $(READY) ## three such machines that stay, with a shell on each (KERNEL=6.1)
 	@$(BIN)/python -m tests.vm.lab up $(if $(KERNEL),--kernel $(KERNEL))

@@ -74,7 +74,7 @@ def test_a_level_below_the_floor_is_no_longer_held(tmp_path):
         cluster.until(lambda: min(cluster.levels()) > level, "the level rises")
 
 
-@pytest.mark.extended
+@pytest.mark.soak
 def test_upgrade_with_the_level_held_then_back_then_forward(tmp_path):
     version, level = released.RELEASES[released.PREVIOUS]
     old = released.install(tmp_path / "old", released.PREVIOUS)

@@ -16,7 +16,7 @@ from tests.vm.cluster.counted_daemon import KINDS
 from tests.vm.cluster.many_arrays import ManyArrays, booted
 from tests.vm.lab.fencing import FenceMode
 
-pytestmark = [pytest.mark.fixed, pytest.mark.kernel("6.12")]
+pytestmark = pytest.mark.kernel("6.12")
 
 FEW, MANY = 2, 16
 GROWTH_MAX = 10
