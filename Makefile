@@ -91,7 +91,7 @@ test-extended: $(READY) ## what CI adds to `make test` (VM=vm: all guests)
 	@$(MAKE) --no-print-directory --jobs 2 seeds-fixed extended-real
 
 # The simulator uses the CPU time that the installation, the real daemons and guests spend waiting.
-.PHONY: seeds-fixed extended-real kernel-walk-lane beside-kernel-walk beside-guests
+.PHONY: seeds-fixed extended-real kernel-walk-lane beside-kernel-walk beside-guests extended-units
 ALONE := env -u MAKEFLAGS $(MAKE) --no-print-directory JOBS=$(JOBS)
 seeds-fixed:
 	nice -n 19 $(ALONE) sim SEEDS=200
@@ -102,7 +102,7 @@ extended-real:
 	$(ALONE) extended-tools uml-tools
 	$(CLUSTER) $(EXTENDED)
 	$(ALONE) --jobs 2 --output-sync=recurse kernel-walk-lane beside-kernel-walk
-	$(ALONE) --jobs 2 --output-sync=recurse beside-guests $(or $(VM),vm-fixed)
+	$(ALONE) --jobs 2 --output-sync=recurse beside-guests $(or $(VM),vm-fixed) extended-units
 
 kernel-walk-lane:
 	$(ALONE) kernel-walk-fixed
@@ -113,8 +113,10 @@ beside-kernel-walk:
 # The simulator's planted bugs test only its checkers, and are left to `make soak`.
 beside-guests:
 	$(ALONE) copy-walk pool-walk-fixed pairs-fixed WALK_SEED=1 WALK_STEPS=60
-	nice -n 19 env $(PYTEST) tests/unit tests/scenarios $(EXTENDED)
 	nice -n 19 $(BIN)/pytest -q -m 'not soak' -k 'not is_caught' tests/sim
+
+extended-units:
+	nice -n 19 env $(PYTEST) tests/unit tests/scenarios $(EXTENDED)
 
 # `make test` and `make test-extended` in one. Whatever only computes runs in the time that the rest
 # spends waiting. The simulator's seeds include those of `make check`.
