@@ -23,8 +23,8 @@ class Standbys(Cluster):
 
     def __init__(self, base, settings="", *, agent=False):
         (base / "running").mkdir()
-        # A forecast depends on the writer, which a short lease would change on a busy machine.
         settings += "\n[timing]\nretry_max_ms = 100\n"
+        # A forecast depends on who the writer is. With short leases, a busy machine changes that.
         super().__init__(base, settings=settings, default_timings=True)
         for name, daemon in self.daemons.items():
             (base / f"san-{name}").mkdir()
