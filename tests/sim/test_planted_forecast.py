@@ -9,8 +9,8 @@ from mdcluster.core.rules.forecast.cables import VARIANTS
 from mdcluster.core.rules.forecast.fences import FenceResult, Fences
 from tests.sim.catching import HINTS
 from tests.sim.forecasts.judging import (
-    LOST_TERM,
     MINIMUM_COUNTS,
+    REPEATED_ELECTION,
     STOPS,
     SURVIVALS,
     WRONG_STOP,
@@ -131,7 +131,7 @@ def test_a_seed_that_once_had_a_wrong_time(story):
 
 def test_a_repeated_election_does_not_excuse_a_time_that_is_too_short_anyway(monkeypatch):
     seed = WRONG_TIMES_FOUND["a split vote lets the old writer win again"]
-    assert score(seed).counts[LOST_TERM]
+    assert score(seed).counts[REPEATED_ELECTION]
     monkeypatch.setattr(forecast, "released_ms", lambda *_: 1000)
     assert score(seed).counts[WRONG_TIME]
 
@@ -143,8 +143,8 @@ def test_a_repeated_election_does_not_excuse_a_time_that_is_too_short_anyway(mon
         ({WRONG_STOP: 51}, False),
         ({WRONG_SURVIVAL: 1}, False),
         ({WRONG_TIME: 1}, False),
-        ({LOST_TERM: 5}, True),
-        ({LOST_TERM: 6}, False),
+        ({REPEATED_ELECTION: 5}, True),
+        ({REPEATED_ELECTION: 6}, False),
         ({"defect twin": 0}, False),
     ],
 )

@@ -165,7 +165,7 @@ class Cluster:
         self.hosts = {host.name: host for host in world.hosts}
         self.twins = {host: set() for host in world.hosts}
         self.broken_drivers = set()
-        self.self_checks = {}  # by host: the event that its trials produce, also after a reboot
+        self.self_checks = {}  # each host's `SelfChecked`, which it gets again after a reboot
         self._has_addresses_on_cable = seed % 3 > 0
         self.applications = world.workload = _Applications(world)
         self.agents = world.failovers = _Agents(world)

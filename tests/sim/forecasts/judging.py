@@ -15,8 +15,8 @@ RIGHT_STOPS_MIN = 0.95
 TOLERANCE, TOLERANCE_MS = 0.2, 2000
 WRONG_SURVIVAL, WRONG_STOP, WRONG_TIME = "wrong survivals", "wrong stops", "wrong times"
 VIOLATION, SLOWER_ELECTION = "violations", "times of a slower election"
-LOST_TERM = "times missed by a repeated election"
-LOST_TERMS_MAX = 0.005
+REPEATED_ELECTION = "times missed by a repeated election"
+REPEATED_ELECTION_SHARE_MAX = 0.005
 SURVIVALS, STOPS = "survivals", "forecast stops"
 MINIMUM_COUNTS = {
     **{f"loss of {kind}": 0.015 for kind in LossKind},
@@ -61,12 +61,12 @@ def judge(trial):
 
 
 def _excuse(trial, uuid):
-    """Return the luck of the election that explains a wrong time, or ''."""
+    """Return the counter for a wrong time that only the course of the election explains, or ''."""
     outcome, fate = trial.arrays[uuid]
     if fate.time_ms < outcome.time_ms:
         excuse = SLOWER_ELECTION if outcome.is_worst_case else ""
     else:
-        excuse = LOST_TERM if trial.has_lost_term else ""
+        excuse = REPEATED_ELECTION if trial.has_repeated_election else ""
     return excuse if excuse and _holds_with_some_winner(trial, uuid) else ""
 
 
@@ -105,7 +105,7 @@ def _error(outcome, fate):
 
 
 def summary(counts):
-    times = (WRONG_TIME, SLOWER_ELECTION, LOST_TERM)
+    times = (WRONG_TIME, SLOWER_ELECTION, REPEATED_ELECTION)
     names = (SURVIVALS, WRONG_SURVIVAL, STOPS, WRONG_STOP, *times, VIOLATION)
     return ", ".join(f"{counts[name]} {name}" for name in ("seeds", *names))
 
@@ -118,8 +118,8 @@ def failures(counts):
     stops = counts[STOPS]
     if stops - counts[WRONG_STOP] < RIGHT_STOPS_MIN * stops:
         found.append(f"FAILED: {counts[WRONG_STOP]} of {stops} stops did not happen")
-    if counts[LOST_TERM] > LOST_TERMS_MAX * counts[SURVIVALS]:
-        found.append(f"FAILED: {counts[LOST_TERM]} {LOST_TERM}")
+    if counts[REPEATED_ELECTION] > REPEATED_ELECTION_SHARE_MAX * counts[SURVIVALS]:
+        found.append(f"FAILED: {counts[REPEATED_ELECTION]} {REPEATED_ELECTION}")
     for name, share in MINIMUM_COUNTS.items():
         if counts[name] < (least := int(share * counts["seeds"])):
             found.append(f"VOID: {counts[name]} times {name}, expected {least}")

@@ -52,7 +52,7 @@ class Favourite:
     """The node that is to win an election or a tie after the loss."""
 
     name: str
-    is_early: bool  # it has the shortest election timeout, and otherwise the longest
+    is_early: bool  # whether its election timeout is the shortest possible, or the longest
 
 
 @dataclass(frozen=True)
@@ -74,7 +74,7 @@ class Trial:
     arrays: dict[str, tuple[Outcome, Fate]]
     draw: Draw
     effects: frozenset[type]  # all that the nodes have emitted since the loss
-    has_lost_term: bool  # an election after the loss has had no winner, as after a split vote
+    has_repeated_election: bool  # a term since the loss had no writer, as after a split vote
 
 
 def run_trial(seed, replay_log=None, favourite=None, draw=ANY):
@@ -108,8 +108,10 @@ def run_trial(seed, replay_log=None, favourite=None, draw=ANY):
     world.check.periodic()
     arrays = {x: (table[loss][x], _fate(cluster, before[x], lost_us)) for x in table[loss]}
     led = world.check.gate_terms
-    has_lost_term = any(one not in led for one in range(term, max(led)))
-    return Trial(seed, cluster.setup, kinds, loss, arrays, draw, frozenset(effects), has_lost_term)
+    has_repeated_election = any(one not in led for one in range(term, max(led)))
+    return Trial(
+        seed, cluster.setup, kinds, loss, arrays, draw, frozenset(effects), has_repeated_election
+    )
 
 
 def _record_effects(hosts):
