@@ -36,7 +36,7 @@ def costs(base: Path, arrays: int) -> list[Figure]:
 @contextmanager
 def _cluster(base: Path, arrays: int) -> Iterator[BenchLab]:
     base.mkdir()
-    with BenchLab(base, 3, settings=PROGRAMS, default_timings=True) as cluster:
+    with BenchLab(base, 3, settings=PROGRAMS) as cluster:
         cluster.start_all()
         scale._grow(cluster, arrays)
         for name in (f"r{number}" for number in range(min(FAILOVERS, arrays))):

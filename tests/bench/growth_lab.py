@@ -34,7 +34,7 @@ class Sizes(NamedTuple):
 
 class GrowthLab(BenchLab):
     def __init__(self, base: Path, sizes: Sizes) -> None:
-        super().__init__(base, 0, default_timings=True)
+        super().__init__(base, 0)
         self.sizes = sizes
         self.failovers = [f"service-{number}" for number in range(sizes.failovers)]
         self.guests = [f"guest-{number}" for number in range(sizes.guests)]

@@ -69,7 +69,7 @@ def _pool(base: Path, guests: Sequence[str]) -> Iterator[_Lab]:
     """Yield a cluster whose guests run on a. Only a and b may run them."""
     progress(f"{PART}: setting up {len(guests)}")
     base.mkdir()
-    lab = _Lab(base, 3, settings=SETTINGS, default_timings=True)
+    lab = _Lab(base, 3, settings=SETTINGS)
     lab.use_keys()
     lab.libvirt = install_libvirt(lab)
     with closing(lab.libvirt["a"]), closing(lab.libvirt["b"]), closing(lab.libvirt["c"]), lab:

@@ -58,7 +58,7 @@ class BenchLab(Cluster):
 def lab(base: Path, nodes: int, *, keys: bool = False) -> Iterator[BenchLab]:
     """Yield a running cluster with default settings and an empty image directory."""
     base.mkdir()
-    with BenchLab(base, nodes, default_timings=True) as made:
+    with BenchLab(base, nodes) as made:
         if keys:
             made.use_keys()
         made.start_all()

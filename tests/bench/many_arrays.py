@@ -49,7 +49,7 @@ def with_etcd(base: Path, arrays: int) -> list[Figure]:
 
 def _measure(base: Path, nodes: int, settings: str, arrays: int) -> list[Figure]:
     settings += "[log]\nlevel = 'debug'\n"  # Only this level has the commits.
-    with BenchLab(base, nodes, settings=settings, default_timings=True) as cluster:
+    with BenchLab(base, nodes, settings=settings) as cluster:
         cluster.start_all()
         scale._grow(cluster, arrays)
         daemons = cluster.live_daemons

@@ -34,7 +34,7 @@ def _measure(base, settings):
     settings += "[resync]\nspeed_max_kib = 4096\n[log]\nlevel = 'debug'\n"
     settings += f"[fence.agent]\ncommand = '{agent}'\nsettle_ms = 0\n"
     settings += "".join(f"[fence.agent.nodes.{x}]\nplug = '{base}/{x}.pid'\n" for x in "ab")
-    with BenchLab(base, 2, settings=settings, default_timings=True) as cluster:
+    with BenchLab(base, 2, settings=settings) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", 1024) for leg in range(2)]
         fill_with_noise(images[0], 0)  # A resync of blank images would end at once.

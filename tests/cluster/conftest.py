@@ -4,13 +4,11 @@ import io
 
 import pytest
 
-from tests import timings
 from tests.cluster.support import delays
 from tests.cluster.support.admin import Admin
 from tests.cluster.support.arrays import forget_all_arrays
-from tests.cluster.support.mirror import Mirror
+from tests.cluster.support.mirror import Mirror, MirrorRig
 from tests.cluster.support.traced import FULL_SPEED, TracedCluster
-from tests.walk.copies.rig import Rig
 from tests.walk.report import Report
 
 pytest.register_assert_rewrite(
@@ -21,16 +19,11 @@ pytest.register_assert_rewrite(
 
 
 def pytest_configure():
-    # These run before the workers start, which inherit the choices.
+    # This runs before the workers start, which inherit the seed.
     delays.choose_seed()
-    timings.stretch_if_busy()
 
 
 def pytest_terminal_summary(terminalreporter):
-    if (factor := timings.stretch()) > 1:
-        terminalreporter.write_line(
-            f"timings for a busy machine: {timings.STRETCH_ENV_VAR}={factor}"
-        )
     if seed := delays.choose_seed():
         terminalreporter.write_line(f"daemons were delayed at random: {delays.ENV_VAR}={seed}")
 
@@ -57,7 +50,7 @@ def admin(tmp_path, capsys):
 
 @pytest.fixture
 def mirror(tmp_path, request):
-    with Rig(tmp_path, Report(io.StringIO())) as rig:
+    with MirrorRig(tmp_path, Report(io.StringIO())) as rig:
         steps = Mirror(rig, exclusive=getattr(request, "param", False))
         yield steps
         steps.verify()

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture
 def cluster(tmp_path):
-    with TracedCluster(tmp_path, default_timings=True) as made:
+    with TracedCluster(tmp_path) as made:
         for daemon in made.daemons.values():
             daemon.start()
         made.writer()

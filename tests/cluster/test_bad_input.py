@@ -100,7 +100,7 @@ def others_than(cluster: Cluster, one: Daemon) -> list[Daemon]:
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes with the array `taken` on i0 and i1, and various unsuitable images."""
-    with TracedCluster(tmp_path_factory.mktemp("lab"), default_timings=True) as cluster:
+    with TracedCluster(tmp_path_factory.mktemp("lab")) as cluster:
         cluster.start_all()
         writer = cluster.writer()
         images = [cluster.image(f"i{leg}", MIB) for leg in range(2)]

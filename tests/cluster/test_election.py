@@ -207,7 +207,7 @@ def send_garbage(port: int, garbage: bytes) -> None:
 
 
 def test_garbage_on_the_port_changes_nothing(tmp_path: Path) -> None:
-    with Cluster(tmp_path, default_timings=True) as cluster:
+    with Cluster(tmp_path) as cluster:
         cluster.start_all()
         writer = cluster.writer()
         term = writer.status().term
@@ -253,7 +253,7 @@ def test_a_reload_changes_the_speed_of_a_running_resync(
 @pytest.mark.soak
 def test_the_first_writer_may_be_killed_as_soon_as_the_harness_names_it(tmp_path):
     """Slow journals widen the gap between the first election and the first commit."""
-    with TracedCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         for name in cluster.daemons:
             (cluster.traced(name).faults / "slow-journal").write_text("300")
         cluster.start_all()

@@ -72,7 +72,7 @@ def connect_idle_and_garbage(cluster, daemon):
 
 @pytest.mark.extended
 def test_switch_on_rotate_and_revoke_under_writers(tmp_path, capsys):
-    with TracedCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         cluster.start_all()
         blocks = scattered_blocks(60, create(cluster, "r").size_sectors * 512 // BLOCK_BYTES, 3)
         cluster.until_in_sync("r")
@@ -130,7 +130,7 @@ def test_switch_on_rotate_and_revoke_under_writers(tmp_path, capsys):
 
 
 def test_a_deleted_line_loses_its_key_once_the_node_has_left(tmp_path):
-    with TracedCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         cluster.use_keys()
         cluster.start_all()
         create(cluster, "r")
@@ -144,7 +144,7 @@ def test_a_deleted_line_loses_its_key_once_the_node_has_left(tmp_path):
 
 
 def test_each_refusal_is_explained_on_both_sides(tmp_path, capsys):
-    with TracedCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         plain = cluster.clusterips.read_text()
         cluster.use_keys()
         keyed, (a, b, c) = cluster.clusterips.read_text(), cluster.daemons.values()
@@ -172,7 +172,7 @@ def test_each_refusal_is_explained_on_both_sides(tmp_path, capsys):
 @pytest.mark.extended
 def test_array_names_are_on_the_wire_only_without_keys(tmp_path):
     seen = bytearray()
-    with ExitStack() as owned, TracedCluster(tmp_path, 2, default_timings=True) as cluster:
+    with ExitStack() as owned, TracedCluster(tmp_path, 2) as cluster:
         cluster.start_all()  # The bootstrap needs identical clusterips files, so relays come later.
         create(cluster, "formed")
         a, b = cluster.live_daemons

@@ -63,7 +63,7 @@ def test_one_node_holds_the_level_until_it_restarts_without_the_setting(tmp_path
 @pytest.mark.extended
 def test_a_level_below_the_floor_is_no_longer_held(tmp_path):
     level = FLOOR_FEATURE_LEVEL - 1
-    with MixedCluster(tmp_path, default_timings=True) as cluster:
+    with MixedCluster(tmp_path) as cluster:
         hold(cluster["c"], level)
         cluster.start_release(released.install(tmp_path / "old", released.PREVIOUS))
         assert cluster.levels() == {level}
@@ -78,7 +78,7 @@ def test_a_level_below_the_floor_is_no_longer_held(tmp_path):
 def test_upgrade_with_the_level_held_then_back_then_forward(tmp_path):
     version, level = released.RELEASES[released.PREVIOUS]
     old = released.install(tmp_path / "old", released.PREVIOUS)
-    with MixedCluster(tmp_path, default_timings=True) as cluster:
+    with MixedCluster(tmp_path) as cluster:
         cluster.start_release(old)
         legs = {x: [cluster.image(f"{x}{n}", 8) for n in range(2)] for x in ARRAYS}
         for array, raid in zip(ARRAYS, ("-l1", "-l10"), strict=True):

@@ -62,7 +62,7 @@ def test_prometheus_alerts_on_a_failed_member(tmp_path):
     ports = free_ports(3)
     with (
         prometheus(tmp_path, ports) as query,
-        TracedCluster(tmp_path, default_timings=True) as cluster,
+        TracedCluster(tmp_path) as cluster,
     ):
         for daemon, port in zip(cluster.daemons.values(), ports, strict=True):
             with daemon.config.open("a") as config:

@@ -49,7 +49,7 @@ def test_guests_are_checked_copied_and_migrated_between_the_releases(tmp_path, o
 
 @pytest.mark.extended
 def test_an_exclusive_adoption_asks_for_a_writer_of_this_release(tmp_path):
-    with MixedCluster(tmp_path, default_timings=True) as cluster:
+    with MixedCluster(tmp_path) as cluster:
         cluster["a"].python = released.install(tmp_path / "old", released.PREVIOUS)
         cluster["b"].python = cluster["c"].python = CURRENT_PYTHON
         cluster.start_all()

@@ -108,7 +108,7 @@ def test_the_marks_of_continue_without_hold_back_only_the_other_node(recorded):
 def test_upgraded_daemons_let_only_the_marked_node_continue(recorded):
     base = recorded / "upgraded"
     base.mkdir()
-    with TwoNodeCluster(base, 2, default_timings=True) as cluster:
+    with TwoNodeCluster(base, 2) as cluster:
         shutil.copytree(recorded / "marks", base, dirs_exist_ok=True)
         for name, other, outcome in (("a", "b", "conflict"), ("b", "a", "done")):
             daemon = cluster[name]

@@ -7,13 +7,13 @@ import pytest
 
 from mdcluster.config.keystore import keygen
 from mdcluster.tools import mdcadm
+from mdcluster.core.timing import Timing
 from tests.cluster.support.traced import assert_one_open_write_gate
 from tests.cluster.support.two_nodes import QuorumDisk, TwoNodeCluster
-from tests.timings import daemon_ms
 
 pytestmark = pytest.mark.cluster
-ELECTION_S = 2 * daemon_ms("election_max_ms") / 1000
-"""The time within which a node that can get the witness's vote is elected, on short timings."""
+ELECTION_S = 2 * Timing().election_max_ms / 1000
+"""The time within which a node that can get the witness's vote is elected."""
 
 
 class KeyedPair(TwoNodeCluster):

@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with TracedCluster(tmp_path_factory.mktemp("s"), default_timings=True) as made:
+    with TracedCluster(tmp_path_factory.mktemp("s")) as made:
         for daemon in made.daemons.values():
             daemon.start()
         made.writer()

@@ -168,9 +168,6 @@ def test_from_one_node_to_two_and_back(hosts):
 
 @pytest.mark.soak
 def test_two_sites_with_etcd_as_the_witness(hosts):
-    # Use the default timings, because a busy etcd can take longer than a short lease allows.
-    for name in "ab":
-        (hosts.base / name / "mdcluster.toml").write_text(hosts.settings.partition("[timing]")[0])
     with Etcd(hosts.base / "etcd") as etcd:
         sites = f"--sites=east={hosts.base}/images/e*,west={hosts.base}/images/w*"
         specs = hosts.spec("a") + ",site=east,preferred", hosts.spec("b") + ",site=west"

@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
+from mdcluster.core.timing import Timing
 from tests.cluster.support.commands import assert_succeeded, mdcadm
 from tests.cluster.support.traced import TracedCluster
 from tests.nbd_client import NbdClient, NbdRequestError
-from tests.timings import daemon_ms
 
 pytestmark = pytest.mark.cluster
 
-BOUND_S = 4 * daemon_ms("election_max_ms") / 1000
+BOUND_S = 4 * Timing().election_max_ms / 1000
 OLD, NEW = b"1" * 4096, b"2" * 4096
 
 

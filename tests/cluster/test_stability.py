@@ -29,7 +29,7 @@ def test_a_pause_of_five_seconds_fences_nobody(tmp_path):
     agent.chmod(0o700)
     nodes = "".join(f"[fence.agent.nodes.{x}]\nplug = '{tmp_path}/{x}.pid'\n" for x in "abc")
     settings = f"[fence.agent]\ncommand = '{agent}'\n{nodes}"
-    with TracedCluster(tmp_path, settings=settings, default_timings=True) as cluster:
+    with TracedCluster(tmp_path, settings=settings) as cluster:
         for daemon in cluster.daemons.values():
             daemon.start()
             (tmp_path / f"{daemon.name}.pid").write_text(str(daemon.pid))
@@ -44,7 +44,7 @@ def test_a_pause_of_five_seconds_fences_nobody(tmp_path):
 
 @pytest.mark.extended
 def test_slow_journals_elect_a_writer_and_are_named(tmp_path):
-    with TracedCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         for name in "abc":
             (cluster.traced(name).faults / "slow-journal").write_text("400")
         cluster.start_all()
@@ -62,7 +62,7 @@ def test_the_writer_of_64_arrays_is_replaced_once(tmp_path):
     nodes = int(os.environ.get("MDCLUSTER_TEST_NODES", "3"))
     with (
         ThreadPoolExecutor(1) as pool,
-        TracedCluster(tmp_path, nodes, default_timings=True) as cluster,
+        TracedCluster(tmp_path, nodes) as cluster,
     ):
         for daemon in cluster.daemons.values():
             (daemon.faults / "short-scan").touch()  # Each --create would scan all earlier members.

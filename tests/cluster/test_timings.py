@@ -27,7 +27,7 @@ def until_lease(cluster, old_ms, new_ms):
 
 
 def test_timings_change_once_every_file_agrees_and_can_be_reset(tmp_path):
-    with TracedCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         cluster.start_all()
         made = cluster.create("data", [cluster.image(name, 8) for name in ("d0", "d1")])
         blocks = scattered_blocks(60, made.size_sectors // 8, 3, 1)

@@ -47,7 +47,7 @@ class Host:
 @pytest.fixture
 def host(tmp_path, capsys):
     """Two arrays whose syncs stand still after one window. The copies of r differ in sector 0."""
-    with TracedCluster(tmp_path, default_timings=True) as cluster:
+    with TracedCluster(tmp_path) as cluster:
         for daemon in cluster.daemons.values():
             daemon.start()
         cluster.writer()

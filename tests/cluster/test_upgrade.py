@@ -26,7 +26,7 @@ class OldCluster(MixedCluster):
     """Three daemons of a release. Its raid1 has a faulty member, and its raid10 resyncs slowly."""
 
     def __init__(self, base, commit):
-        super().__init__(base, settings=SLOW, default_timings=True)
+        super().__init__(base, settings=SLOW)
         self.version, self.level = released.RELEASES[commit]
         self.old = released.install(base / "old", commit)
         self.one = [self.image(f"one{n}", 8) for n in range(3)]

@@ -32,7 +32,7 @@ def until_stored(cluster, level):
 @pytest.mark.parametrize("commit", released.marked("bb6213a", "4af4c283", released.PREVIOUS))
 def test_only_the_previous_release_may_be_replaced_while_it_runs(tmp_path, commit):
     _, level = released.RELEASES[commit]
-    with MixedCluster(tmp_path, 2, default_timings=True) as cluster:
+    with MixedCluster(tmp_path, 2) as cluster:
         node, spectator = cluster.daemons.values()
         cluster.clusterips.write_text(cluster.clusterips.read_text().replace(" b", " b spectator"))
         cluster.start_release(released.install(tmp_path / "old", commit))
@@ -53,7 +53,7 @@ def test_only_the_previous_release_may_be_replaced_while_it_runs(tmp_path, commi
 def test_step_by_step_it_is_refused_until_the_last_node_has_the_previous_release(tmp_path):
     *_, older, previous = released.RELEASES
     pythons = {commit: released.install(tmp_path / commit, commit) for commit in (older, previous)}
-    with MixedCluster(tmp_path, default_timings=True) as cluster:
+    with MixedCluster(tmp_path) as cluster:
 
         def upgrade(name, python):
             assert cluster[name].stop() == 0
@@ -76,7 +76,7 @@ def test_keys_are_switched_on_in_the_previous_release_under_a_failover(tmp_path)
     program.write_text(f"#!/bin/sh\necho ran >>{tmp_path}/runs\n")
     program.chmod(0o755)
     settings = f"[failover]\nstart_program = '{program}'\nstop_program = '{program}'\n"
-    with MixedCluster(tmp_path, settings=settings, default_timings=True) as cluster:
+    with MixedCluster(tmp_path, settings=settings) as cluster:
 
         def is_encrypted(daemon):
             peers = (node for node in daemon.status().nodes if node.name != daemon.name)
@@ -117,7 +117,7 @@ def test_the_package_runs_its_own_check_before_it_is_unpacked(tmp_path):
         return done.stderr
 
     assert not preinst()
-    with MixedCluster(tmp_path, 1, default_timings=True) as cluster:
+    with MixedCluster(tmp_path, 1) as cluster:
         cluster.start_release(released.install(tmp_path / "old", released.PREVIOUS))
         until_stored(cluster, FLOOR_FEATURE_LEVEL)
         (tmp_path / "etc/mdcluster.toml").write_text(cluster["a"].config.read_text())

@@ -122,7 +122,7 @@ class DemoCluster(Cluster):
         program.write_text(_SERVICE_PROGRAM)
         program.chmod(0o755)
         programs = f"[failover]\nstart_program = '{program}'\nstop_program = '{program}'\n"
-        super().__init__(base, settings=SETTINGS + programs, default_timings=True)
+        super().__init__(base, settings=SETTINGS + programs)
         self.use_keys()
         self.feed = EventFeed(list(self.daemons.values()))
         self.changes_s: list[float] = []

@@ -39,7 +39,7 @@ class Stage(MixedCluster):
         for name, text in PROGRAMS.items():
             (base / "bin" / name).write_text(f'#!/bin/sh\necho {name} "$@" >>{self._log}\n{text}\n')
             (base / "bin" / name).chmod(0o755)
-        super().__init__(base, nodes, default_timings=True)
+        super().__init__(base, nodes)
         for name in "ABCDEF":
             self.image(name, 16)
         self.image("../quorum", 256)

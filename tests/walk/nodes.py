@@ -57,7 +57,7 @@ class Nodes(Cluster):
     arrays_outlive_daemon = False
     has_faulty_daemons = False
 
-    def __init__(self, base, topology, report, settings=SETTINGS, default_timings=True):
+    def __init__(self, base, topology, report, settings=SETTINGS):
         self.topology, self._report = topology, report
         self.started = set()
         self.frozen = set()
@@ -70,7 +70,7 @@ class Nodes(Cluster):
             initialize(str(disk))
             settings += f"[quorum]\ndisk = '{disk}'\n"
         count = len(topology.voters + topology.spectators)
-        super().__init__(base, count, settings=settings, default_timings=default_timings)
+        super().__init__(base, count, settings=settings)
 
     def use_libvirt(self):
         """Give the failovers guests. Their bundles need keys."""

@@ -20,7 +20,6 @@ from tests.cluster.support.harness import TIMEOUT_S, free_ports
 from tests.cluster.support.images import superblock
 from tests.cluster.support.pattern_io import pattern_io
 from tests.cluster.support.two_nodes import QuorumDisk
-from tests.timings import daemon_ms
 
 CASES = {}
 TESTED_ELSEWHERE = {
@@ -135,7 +134,6 @@ def nodes_are_cut_off_or_down(admin):
 
 @cures("refused", "clusterips", "timing")
 def files_differ(admin):
-    evict_ms = daemon_ms("evict_ms")
     admin.create()
     odd = admin.cluster["c"]
     odd.stop()
@@ -149,7 +147,7 @@ def files_differ(admin):
     admin("c", "--reload")
     assert_healthy(admin)
     for name in "abc":
-        edit(admin.cluster[name].config, f"evict_ms = {evict_ms}", f"evict_ms = {evict_ms + 100}")
+        edit(admin.cluster[name].config, "[paths]", "[timing]\nevict_ms = 3300\n[paths]")
         admin(name, "--reload")
         if name == "a":
             until_causes(admin, "a", "timing")

@@ -13,11 +13,11 @@ import selectors
 import threading
 import time
 
-from tests.timings import SHORT_VALUES
+from mdcluster.core.timing import Timing
 
 ENV_VAR = "MDCLUSTER_TEST_DELAYS"
-PAUSE_MAX_S = (SHORT_VALUES["suspect_ms"] - SHORT_VALUES["heartbeat_ms"]) / 4 / 1000
-"""A heartbeat can meet three pauses on its round trip, and must still be in time."""
+PAUSE_MAX_S = Timing().heartbeat_ms / 4 / 1000
+"""A heartbeat can meet three pauses on its round trip, and is still in time."""
 REST_S = PAUSE_MAX_S
 """The least time between two pauses, in which the daemon catches up."""
 EVENT_CHANCE = 0.1

@@ -12,7 +12,6 @@ from contextlib import suppress
 
 from tests.cluster.support.fence_agent import AGENT
 from tests.cluster.support.harness import TIMEOUT_S, free_ports
-from tests.timings import with_short_timings
 
 PROGRAMS = {
     "ssh": """
@@ -51,7 +50,7 @@ class FakeHosts:
         for name, text in PROGRAMS.items():
             (base / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
             (base / "bin" / name).chmod(0o755)
-        self.settings = with_short_timings(
+        self.settings = (
             "# written by the administrator\n"
             "[paths]\nstate_dir = '/proc/self/cwd/state'\nrun_dir = '/proc/self/cwd/run'\n"
             f"lock_dir = '{base}/lock'\n"

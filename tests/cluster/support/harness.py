@@ -32,7 +32,7 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Args, NoArgs, NodeArgs, Verb
 from tests.cluster.support import fork_server
 from tests.cluster.support.ports import free_ports
-from tests.timings import TIMEOUT_S, with_short_timings
+from tests.timings import TIMEOUT_S
 from tests.writer_agreement import agreed_writer
 
 RECONNECT_TIMEOUT_S = 5.0
@@ -210,15 +210,13 @@ class Daemon:
 class Cluster:
     """Daemons that share a clusterips file, a lock directory and images."""
 
-    def __init__(
-        self, base: Path, nodes: int = 3, *, settings: str = "", default_timings: bool = False
-    ) -> None:
-        """Append `settings` to each mdcluster.toml. Timings are short unless `default_timings`."""
+    def __init__(self, base: Path, nodes: int = 3, *, settings: str = "") -> None:
+        """Append `settings` to each mdcluster.toml. All other timings are the shipped ones."""
         self.base = base
         self.images = base / "images"
         self.images.mkdir()
         self.clusterips = base / "clusterips"
-        self._settings = settings if default_timings else with_short_timings(settings)
+        self._settings = settings
         self.daemons: dict[str, Daemon] = {}
         self.keys: dict[str, list[str]] = {}
         names = [chr(ord("a") + number) for number in range(nodes)]

@@ -7,7 +7,13 @@ from tests.cluster.support.harness import TIMEOUT_S
 from tests.walk.admin import DONE
 from tests.walk.copies import checks
 from tests.walk.copies.disks import FOREIGN_WRITES
+from tests.walk.copies.rig import Rig
 from tests.walk.copies.steps import Steps
+
+
+class MirrorRig(Rig):
+    timings = frozendict()
+    detection_s = TIMEOUT_S  # Only the walk judges the speed of the detection.
 
 
 class Mirror(Steps):
@@ -15,7 +21,6 @@ class Mirror(Steps):
 
     def __init__(self, rig, exclusive):
         super().__init__(rig, random.Random(1))
-        rig.detection_s = TIMEOUT_S  # Only the walk judges the speed of the detection.
         self.mirrors, self.exclusive = 2, exclusive
         self.start_anew()
         self.settle()

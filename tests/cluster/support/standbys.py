@@ -24,8 +24,7 @@ class Standbys(Cluster):
     def __init__(self, base, settings="", *, agent=False):
         (base / "running").mkdir()
         settings += "\n[timing]\nretry_max_ms = 100\n"
-        # A forecast depends on who the writer is. With short leases, a busy machine changes that.
-        super().__init__(base, settings=settings, default_timings=True)
+        super().__init__(base, settings=settings)
         for name, daemon in self.daemons.items():
             (base / f"san-{name}").mkdir()
             program = self._script(f"service-{name}", SERVICE)

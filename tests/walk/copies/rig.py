@@ -9,7 +9,7 @@ from mdcluster.control.verbs import ARGS
 from mdcluster.core.model.reasons import Code
 from mdcluster.md.embedded.nbd.protocol import NbdError
 from tests.nbd_client import NbdRequestError
-from tests.timings import TIMEOUT_S
+from tests.timings import SHORT_VALUES, TIMEOUT_S, timing_table
 from tests.walk import services
 from tests.walk.admin import DONE, Admin
 from tests.walk.copies import daemon
@@ -31,6 +31,7 @@ class Rig(ExitStack):
     name = "r"
     disk_count, image_bytes = 5, IMAGE_BYTES
     settings = ""
+    timings = SHORT_VALUES
     io_s = 3.0
     detection_s = 10.0
     """How long a fault may go unreported. Detection takes 2 to 3 s, and the machine may be slow."""
@@ -45,7 +46,7 @@ class Rig(ExitStack):
             topology = Topology("ab", witness=True)
             nodes = GuestNodes(base, topology, report, kernel, KERNEL_SETTINGS + settings)
         else:
-            nodes = Nodes(base, Topology("abc"), report, settings, default_timings=False)
+            nodes = Nodes(base, Topology("abc"), report, settings + timing_table(self.timings))
             nodes.use_faulty_daemons()
         self.nodes, self._io_s = self.enter_context(nodes), self.io_s * nodes.slowdown
         self.admin = Admin(self.nodes, report)

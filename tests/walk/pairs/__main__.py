@@ -16,7 +16,6 @@ from collections import Counter
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from tests import timings
 from tests.walk import backend
 from tests.walk.copies import planted
 from tests.walk.pairs import plan
@@ -190,8 +189,6 @@ def main():
         earlier = read_results(given.results)
         given.seed = earlier[-1]["options"]["seed"] if earlier else random.randrange(10**8)
     os.environ["MDCLUSTER_WALK_PLANT"] = given.plant
-    # The clusters keep the machine busy, and longer leases also need fewer heartbeats.
-    os.environ.setdefault(timings.STRETCH_ENV_VAR, str(timings.BUSY_STRETCH))
     base = backend.make_folder(given, "pairs-")
     given.results = given.results or base / "results.jsonl"
     cases, known = given.case or choose_cases(given), read_verdicts(given)

@@ -6,7 +6,7 @@ from functools import partial
 
 from mdcluster.control.arrays import ArrayDetail, ArrayList
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
-from tests.timings import TIMEOUT_S
+from tests.timings import SHORT_VALUES, TIMEOUT_S
 from tests.walk.admin import DONE
 from tests.walk.copies.daemon import BLOCK_BYTES
 from tests.walk.copies.disks import BLOCKS, IMAGE_BYTES, MIB, SIZE_BYTES, Disk, offset_of
@@ -35,6 +35,8 @@ def in_background(work, *args):
 class HoldingRig(Rig):
     disk_count, image_bytes = 7, IMAGE_BYTES + MIB
     settings = "[resync]\nwindow_min_kib = 256\n"
+    # The clusters keep the machine busy, and longer leases also need fewer heartbeats.
+    timings = frozendict({name: 4 * value for name, value in SHORT_VALUES.items()})
     io_s = 2 * TIMEOUT_S  # A write that was given up could land after a later one.
     detection_s = 20.0
 

@@ -10,7 +10,6 @@ import time
 from pathlib import Path
 
 from tests.cluster.support.harness import WaitTimeoutError
-from tests.timings import stretch_if_busy
 from tests.walk.pool import checks, faults, moves, work
 from tests.walk.pool.rig import Rig
 from tests.walk.report import Report, Violation
@@ -58,7 +57,6 @@ def run(given, folder, report):
 def main():
     given = arguments()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # SIGTERM must stop the daemons too.
-    stretch_if_busy()
     folder = Path(tempfile.mkdtemp(prefix="pool-"))
     print(f"seed {given.seed}, logs in {folder}", flush=True)
     report = Report((folder / "walk.log").open("w", buffering=1), given.verbose)

@@ -10,7 +10,6 @@ import time
 from contextlib import contextmanager, suppress
 
 from tests.cluster.support.commands import mdcadm
-from tests.timings import stretch
 from tests.walk.pool import checks, work
 from tests.walk.pool.rig import ARRAY, IMAGE_MIB
 from tests.walk.pool.work import Impossible, pick
@@ -31,7 +30,7 @@ def recover(rig):
 
 
 def pause(rng, longest_s):
-    time.sleep(rng.uniform(0, longest_s) * stretch())
+    time.sleep(rng.uniform(0, longest_s))
 
 
 def cut(rig, node):

@@ -14,14 +14,13 @@ from mdcluster.failover.model.records import Mailbox
 from tests.cluster.support.commands import create, mdcadm
 from tests.cluster.support.guests import Hypervisors
 from tests.cluster.support.harness import Cluster
-from tests.timings import stretch
 from tests.walk.pool.model import Files, Model, normalized
 from tests.walk.report import Violation
 
 ARRAY = "r"
 IMAGE_MIB = 16
-SETTLE_S = 30
-"""The limit of a takeover, or of a command's refusals, on an idle machine."""
+SETTLE_S = 120
+"""The limit of a takeover, or of a command's refusals."""
 
 
 class Rig(Hypervisors):
@@ -149,7 +148,7 @@ class Rig(Hypervisors):
 
     def wait(self, obstacle, what, limit_s=SETTLE_S):
         """Poll until `obstacle` returns nothing."""
-        end_s = time.monotonic() + limit_s * stretch()
+        end_s = time.monotonic() + limit_s
         while True:
             try:
                 found = obstacle()
@@ -158,8 +157,8 @@ class Rig(Hypervisors):
             if not found:
                 return
             if time.monotonic() > end_s:
-                raise Violation(f"{what} after {limit_s * stretch()} s: {found}")
-            time.sleep(0.05 * stretch())
+                raise Violation(f"{what} after {limit_s} s: {found}")
+            time.sleep(0.2)
 
     # --- libvirt's files ---------------------------------------------------------------------
 
