@@ -6,8 +6,8 @@ import time
 import pytest
 
 from mdcluster.config.keystore import keygen
-from mdcluster.tools import mdcadm
 from mdcluster.core.timing import Timing
+from mdcluster.tools import mdcadm
 from tests.cluster.support.traced import assert_one_open_write_gate
 from tests.cluster.support.two_nodes import QuorumDisk, TwoNodeCluster
 
