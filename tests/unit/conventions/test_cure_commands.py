@@ -2,15 +2,13 @@
 
 import ast
 import re
-from pathlib import Path
 
 from mdcluster.control.protocol import Reply, decode_daemon_line, encode
 from mdcluster.core.model import cures
 from mdcluster.core.model.cures import Hint, mdcadm, run_first
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.tools.cli import grammar
-
-ROOT = Path(__file__).parents[3]
+from tests.unit.conventions.syntax import nodes, sources
 
 
 def test_the_text_is_made_from_the_commands():
@@ -35,11 +33,9 @@ def _sample_argument(node):
 
 def _commands():
     """Yield each cure in the source that names its option. Variable arguments become "r"."""
-    for path in (*ROOT.glob("mdcluster/**/*.py"), *ROOT.glob("daemon/**/*.py")):
-        text = path.read_text()
-        for call in ast.walk(ast.parse(text)) if "core.model.cures" in text else ():
-            function = getattr(call, "func", None)
-            name = getattr(function, "id", getattr(function, "attr", ""))
+    for text in (text for path, text in sources().items() if not path.startswith("tools/")):
+        for call in nodes(text, ast.Call) if "core.model.cures" in text else ():
+            name = getattr(call.func, "id", getattr(call.func, "attr", ""))
             if name in ("mdcadm", "run_first", "then"):
                 words = [_sample_argument(x) for x in call.args if not isinstance(x, ast.Starred)]
                 words += ["r"] * isinstance(call.args[-1], ast.Starred)
@@ -76,14 +72,12 @@ NON_CURE_PHRASES = (
 
 
 def _messages():
-    for path in ROOT.glob("mdcluster/**/*.py"):
-        text = path.read_text()
-        nodes = list(ast.walk(ast.parse(text))) if _CHANGE_OPTION_PATTERN.search(text) else []
-        documentation = {node.value for node in nodes if isinstance(node, ast.Expr)}
-        for node in nodes:
-            is_text = isinstance(node, ast.Constant) and isinstance(node.value, str)
-            if is_text and " " in node.value and node not in documentation:
-                yield node.value
+    for path, text in sources().items():
+        if path.startswith("mdcluster/") and _CHANGE_OPTION_PATTERN.search(text):
+            documentation = {node.value for node in nodes(text, ast.Expr)}
+            for node in nodes(text, ast.Constant):
+                if isinstance(node.value, str) and " " in node.value and node not in documentation:
+                    yield node.value
 
 
 def test_no_message_recommends_a_change_in_plain_text():

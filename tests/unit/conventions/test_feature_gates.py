@@ -2,7 +2,6 @@
 
 import ast
 import re
-from pathlib import Path
 
 import pytest
 
@@ -13,13 +12,8 @@ from mdcluster.core.model.features import (
     FLOOR_FEATURE_LEVEL,
     MAX_FEATURE_LEVEL,
 )
+from tests.unit.conventions.syntax import nodes, sources
 
-ROOT = Path(__file__).parents[3]
-SOURCES = {
-    file: file.read_text()
-    for top in ("mdcluster", "daemon", "tools")
-    for file in (ROOT / top).rglob("*.py")
-}
 RAID_LEVELS = (0, 1, 10)  # An array's `level` is its RAID level, which may be compared freely.
 BOUNDS = ("FLOOR_LEVEL", "FIRST_FEATURE_LEVEL", "FLOOR_FEATURE_LEVEL", "MAX_FEATURE_LEVEL")
 
@@ -40,13 +34,12 @@ def is_level(node):
 
 
 def bare_gates(source):
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Compare):
-            sides = [node.left, *node.comparators]
-            is_ordered = isinstance(node.ops[0], ast.Lt | ast.LtE | ast.Gt | ast.GtE)
-            fixed = [x for x in sides if is_fixed_level(x) or (is_ordered and is_constant(x))]
-            if fixed and any(is_level(x) for x in sides if x not in fixed):
-                yield ast.unparse(node)
+    for node in nodes(source, ast.Compare) if re.search("level|versions", source) else ():
+        sides = [node.left, *node.comparators]
+        is_ordered = isinstance(node.ops[0], ast.Lt | ast.LtE | ast.Gt | ast.GtE)
+        fixed = [x for x in sides if is_fixed_level(x) or (is_ordered and is_constant(x))]
+        if fixed and any(is_level(x) for x in sides if x not in fixed):
+            yield ast.unparse(node)
 
 
 def is_constant(node):
@@ -81,12 +74,12 @@ def test_raid_levels_and_the_general_rules_are_no_gates(other):
 
 
 def test_the_source_has_no_bare_gate():
-    found = [(file, gate) for file, source in SOURCES.items() for gate in bare_gates(source)]
+    found = [(file, gate) for file, source in sources().items() for gate in bare_gates(source)]
     assert found == [], "add a row to Feature, and ask cluster.supports(Feature.NAME)"
 
 
 def test_the_source_asks_for_every_feature():
-    used = {name for text in SOURCES.values() for name in re.findall(r"\bFeature\.([A-Z_]+)", text)}
+    used = set(re.findall(r"\bFeature\.([A-Z_]+)", "".join(sources().values())))
     assert used == set(Feature.__members__)
 
 

@@ -3,7 +3,6 @@
 import ast
 import re
 from dataclasses import replace
-from pathlib import Path
 from types import SimpleNamespace
 from typing import get_args, get_type_hints
 
@@ -30,10 +29,9 @@ from mdcluster.status.request_options import request_options
 from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.output import waiting_text
 from mdcluster.tools.render import dry_run
+from tests.unit.conventions import syntax
 from tests.unit.requests import kit
 
-ROOT = Path(__file__).parents[3]
-SOURCES = [path for top in ("mdcluster", "daemon", "tools") for path in (ROOT / top).rglob("*.py")]
 CLASS_NAME = re.compile(r"[A-Z][a-z]+[A-Z]|_")
 DISK = "8a2d4b1c-0f3e-4a5b-9c6d-7e8f90a1b2c3"
 
@@ -137,15 +135,13 @@ def test_waiting_is_not_said_twice():
 
 def test_no_message_has_a_plural_in_brackets():
     pattern = re.compile(r'"[^"\n]* [a-z-]+\(s\)[^"\n]*"')
-    assert [found for path in SOURCES for found in pattern.findall(path.read_text())] == []
+    assert [found for text in syntax.sources().values() for found in pattern.findall(text)] == []
 
 
 def _reasons_of_waits():
     """Yield the beginning of each literal that a function may use as the reason of a wait."""
-    for source in (
-        text for path in SOURCES if re.search(r"\bWait(Info)?\(", text := path.read_text())
-    ):
-        for function in (x for x in ast.walk(ast.parse(source)) if isinstance(x, ast.FunctionDef)):
+    for source in (x for x in syntax.sources().values() if re.search(r"\bWait(Info)?\(", x)):
+        for function in syntax.nodes(source, ast.FunctionDef):
             nodes = list(ast.walk(function))
             calls = [x for x in nodes if isinstance(x, ast.Call)]
             calls = [x for x in calls if getattr(x.func, "id", "") in ("Wait", "WaitInfo")]

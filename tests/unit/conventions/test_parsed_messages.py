@@ -2,11 +2,11 @@
 
 import ast
 import re
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+from tests.unit.conventions.syntax import nodes, sources
+
 METHODS = re.compile(
     r"replace|r?partition|(starts|ends)with|remove(pre|suf)fix|r?split|r?find"
     r"|sub|search|(full)?match|findall"
@@ -30,7 +30,7 @@ KNOWN = {
 
 def parsing_expressions(source):
     """Yield each search in a value that is named like a message, or for a piece of prose."""
-    for node in ast.walk(ast.parse(source)):
+    for node in nodes(source, ast.Call, ast.Compare):
         match node:
             case ast.Call(ast.Attribute(value, name), args) if args and METHODS.fullmatch(name):
                 needle, haystacks = args[0], (value, args[-1])
@@ -53,9 +53,8 @@ def test_the_search_finds_parsing(source):
 
 def test_only_the_known_files_parse_messages():
     found = {
-        str(path.relative_to(ROOT)): expressions
-        for top in ("mdcluster", "daemon", "tools")
-        for path in (ROOT / top).rglob("*.py")
-        if (expressions := list(parsing_expressions(path.read_text())))
+        path: expressions
+        for path, text in sources().items()
+        if (expressions := list(parsing_expressions(text)))
     }
     assert {path: len(expressions) for path, expressions in found.items()} == KNOWN, found

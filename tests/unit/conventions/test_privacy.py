@@ -1,15 +1,16 @@
-"""An underscore means that no other module uses a name. ruff's SLF001 checks only attributes."""
+"""An underscore means that no other module uses a name.
+
+ruff cannot check that: SLF001 covers only attributes, and PLC2701 only other packages' names.
+"""
 
 import ast
-from pathlib import Path
 
-ROOT = Path(__file__).parents[3]
-FILES = [x for top in ("mdcluster", "daemon", "tools") for x in (ROOT / top).rglob("*.py")]
+from tests.unit.conventions.syntax import nodes, sources
 
 
 def private_imports(source):
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.ImportFrom) and node.module.startswith("mdcluster"):
+    for node in nodes(source, ast.ImportFrom):
+        if node.module.startswith("mdcluster"):
             yield from (alias.name for alias in node.names if alias.name.startswith("_"))
 
 
@@ -18,9 +19,9 @@ def test_a_private_import_is_found():
 
 
 def test_the_source_imports_no_private_name():
-    assert [(x, name) for x in FILES for name in private_imports(x.read_text())] == []
+    assert [(path, x) for path, text in sources().items() for x in private_imports(text)] == []
 
 
 def test_no_path_begins_with_an_underscore():
-    parts = {part for file in FILES for part in file.relative_to(ROOT).parts}
+    parts = {part for path in sources() for part in path.split("/")}
     assert {part for part in parts if part.startswith("_")} <= {"__init__.py", "__main__.py"}

@@ -9,7 +9,8 @@ from mdcluster.config.settings import parse_settings
 from mdcluster.tools.cli.table import OPTIONS
 from tests.unit.conventions.safety_table import RISKS, SETTINGS, WARNINGS
 from tests.unit.conventions.safety_verdicts import Declared, Overridden, Refused
-from tests.unit.conventions.warning_sites import ROOT, read_sources, warning_sites
+from tests.unit.conventions.syntax import ROOT
+from tests.unit.conventions.warning_sites import read_sources, warning_sites
 
 BY_SITE = {site: row if isinstance(row, tuple) else (row,) for site, row in WARNINGS.items()}
 OF_WARNINGS = [verdict for row in BY_SITE.values() for verdict in row]

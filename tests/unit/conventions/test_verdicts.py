@@ -2,10 +2,9 @@
 
 import ast
 import re
-from pathlib import Path
 
-ROOT = Path(__file__).parents[3]
-FILES = [x for top in ("mdcluster", "daemon", "tools") for x in (ROOT / top).rglob("*.py")]
+from tests.unit.conventions.syntax import nodes, sources
+
 VERDICT_NAME = re.compile(r"^_?why_|(refusal|problem|obstacle|conflict)$")
 TEXT_CLASSES = {
     "Hint",  # a message with its commands
@@ -14,11 +13,10 @@ TEXT_CLASSES = {
 
 
 def text_classes(source):
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.ClassDef):
-            bases = {ast.unparse(base).rpartition(".")[2] for base in node.bases}
-            if bases & {"str", *TEXT_CLASSES} and "Enum" not in bases:
-                yield node.name
+    for node in nodes(source, ast.ClassDef):
+        bases = {ast.unparse(base).rpartition(".")[2] for base in node.bases}
+        if bases & {"str", *TEXT_CLASSES} and "Enum" not in bases:
+            yield node.name
 
 
 def test_a_subclass_of_a_text_is_found_but_an_enum_is_not():
@@ -27,14 +25,14 @@ def test_a_subclass_of_a_text_is_found_but_an_enum_is_not():
 
 
 def test_the_source_has_no_other_subclass_of_str():
-    found = [name for file in FILES for name in text_classes(file.read_text())]
+    found = [name for text in sources().values() for name in text_classes(text)]
     assert sorted(found) == sorted(TEXT_CLASSES), "give a verdict as a record or an enum"
 
 
 def text_verdicts(source):
     """Yield the checks that return '' for success, and those that return a value or a text."""
-    for node in ast.walk(ast.parse(source)) if "-> " in source else ():
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.returns:
+    for node in nodes(source, ast.FunctionDef, ast.AsyncFunctionDef):
+        if node.returns:
             kinds = set(ast.unparse(node.returns).strip("'").split(" | ")) - {"None"}
             results = (x.value for x in ast.walk(node) if isinstance(x, ast.Return))
             is_check = VERDICT_NAME.search(node.name) and any(map(may_be_empty, results))
@@ -61,5 +59,5 @@ def suffix(size) -> str: return "K" if size else ""
 
 
 def test_no_function_returns_a_verdict_as_a_text():
-    found = [f"{file.name}: {name}" for file in FILES for name in text_verdicts(file.read_text())]
+    found = [f"{path}: {name}" for path, text in sources().items() for name in text_verdicts(text)]
     assert found == [], "return a Refusal, another record, or None"

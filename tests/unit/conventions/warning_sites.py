@@ -15,10 +15,9 @@ import ast
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from functools import cache
-from pathlib import Path
 
-ROOT = Path(__file__).parents[3]
+from tests.unit.conventions import syntax
+
 _LOG_METHODS = {"warning", "error"}
 _FINDING_BUILDERS = {"warnings", "errors", "Finding"}
 _WARNING_NAME = re.compile(r"(^|_)(warnings?|(?<!accepted_)risks)$")
@@ -28,18 +27,16 @@ _Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 def read_sources() -> dict[str, str]:
     """Return the text of each module, by its path below the package."""
-    paths = (x for top in ("daemon", "mdcluster", "tools") for x in (ROOT / top).rglob("*.py"))
-    names = ((str(x.relative_to(ROOT).with_suffix("")), x) for x in paths)
-    return {name.removeprefix("mdcluster/"): path.read_text() for name, path in names}
+    by_path = syntax.sources().items()
+    return {path.removeprefix("mdcluster/").removesuffix(".py"): text for path, text in by_path}
 
 
 def warning_sites(sources: Mapping[str, str]) -> dict[str, int]:
-    parsed = cache(lambda module: ast.parse(sources[module]))
     counts, producers = Counter[str](), set[tuple[str, str]]()
     for module in (module for module, text in sources.items() if _MENTION.search(text)):
-        homes = dict(_imports(parsed(module)))
+        homes = dict(_imports(syntax.parse(sources[module])))
         lines = sources[module].split("\n")
-        for name, function in _functions(parsed(module)):
+        for name, function in _functions(syntax.parse(sources[module])):
             if not _MENTION.search("\n".join(lines[function.lineno - 1 : function.end_lineno])):
                 continue  # Walking every function would double the time.
             if _WARNING_NAME.search(name):
@@ -50,7 +47,7 @@ def warning_sites(sources: Mapping[str, str]) -> dict[str, int]:
                 for called in map(_called, calls) if _is_finding(node) else ():
                     producers.add((homes.get(called, module), called))
     for module, called in (one for one in producers if one[0] in sources):
-        for name, function in _functions(parsed(module)):
+        for name, function in _functions(syntax.parse(sources[module])):
             texts = sum(map(_gives_text, ast.walk(function))) if function.name == called else 0
             if function.name == called and not counts[f"{module}:{name}"]:
                 counts[f"{module}:{name}"] = max(1, texts)
