@@ -5,12 +5,14 @@ import os
 from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from typing import Final
 
 from mdcluster.config.address import Address
 from mdcluster.config.settings import Settings
 from mdcluster.core.effects import Fence
-from mdcluster.core.events import Event, FenceStarted, Preempted
+from mdcluster.core.events import Event, FenceStarted, HazardsChanged, Preempted
 from mdcluster.core.model.changes import DeviceClaim
+from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import DeviceId, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.rules.cluster.hazards import watchdog_defect
@@ -22,13 +24,12 @@ from mdcluster.core.writer.reservations import (
     standby_members,
     users_of,
 )
-from mdcluster.daemon.monitors.hazards import report_hazards
 from mdcluster.daemon.timings import with_live_timing
 from mdcluster.fence.agent.metadata import AgentMetadata
 from mdcluster.fence.agent.provider import AgentFence
 from mdcluster.fence.build import build_providers
 from mdcluster.fence.chain import FenceChain
-from mdcluster.fence.hazards import host_hazards
+from mdcluster.fence.hazards import host_hazards, with_systemd_hazards
 from mdcluster.fence.host_probe import host_answers
 from mdcluster.fence.process import why_lock_unseen
 from mdcluster.fence.provider import FenceObserver
@@ -45,6 +46,8 @@ from mdcluster.members.errors import MembersError
 from mdcluster.runtime import observe
 from mdcluster.runtime.effects.reservations import POLL_S, MemberReservations
 from mdcluster.scheduling.tasks import every, start_monitor, start_vital
+
+HAZARDS_PERIOD_S: Final = 60.0
 
 
 class _FenceObserver(FenceObserver):
@@ -204,6 +207,13 @@ async def start_fencing(
     chain.configure(settings)
     owned.callback(chain.close)
     return chain, reservations
+
+
+async def report_hazards(reported: Callable[[], Hazards], feed: Callable[[Event], None]) -> None:
+    """Tell the core of each change in systemd's settings that keep the watchdog from fencing."""
+    async for _ in every(HAZARDS_PERIOD_S):
+        if (found := await asyncio.to_thread(with_systemd_hazards, reported())) != reported():
+            feed(HazardsChanged(found))
 
 
 async def _report_preemption(

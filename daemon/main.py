@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import errno
 import gc
 import json
 import logging
@@ -20,27 +21,29 @@ from mdcluster.config.clusterips import (
     find_own_line,
     load_cluster_file,
 )
-from mdcluster.config.errors import ConfigError
+from mdcluster.config.errors import ConfigError, IdentityError, NoAddressError, StateInUseError
 from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.localhost import local_hosts
 from mdcluster.config.settings import SETTINGS_FILE, Settings, load_settings
 from mdcluster.control import checkup
 from mdcluster.control.checkup import Topic
+from mdcluster.control.errors import SocketInUseError
 from mdcluster.control.json_records import to_json
 from mdcluster.daemon import secret_files
 from mdcluster.daemon.checks.advice import advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
-from mdcluster.daemon.exit_codes import EXIT_DANGER, exit_code
 from mdcluster.daemon.keys import print_key
 from mdcluster.daemon.resources import tune_process
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.build import check_agent_node_names, describe_fencing
+from mdcluster.fence.process import LockError
 from mdcluster.fence.watchdog.device import WatchdogError, configured_watchdog
 from mdcluster.formatting import plural
 from mdcluster.host.sdnotify import SystemdNotifier
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.resolve import listen_address, resolve
 from mdcluster.mesh.tcp import missing_address_warnings
+from mdcluster.runtime.journal.store import StoreError
 from mdcluster.runtime.observe import log_to_stderr
 from mdcluster.version import VERSION
 
@@ -69,6 +72,28 @@ exit codes:
   8   --check found a danger that needs a cure
   70  internal or md driver error
 """
+
+EXIT_CONFIG = 1
+EXIT_STATE_IN_USE = 2
+EXIT_STATE_UNUSABLE = 3
+EXIT_ADDRESS_UNUSABLE = 4
+EXIT_CONTROL_SOCKET = 5
+EXIT_STATE_FULL = 6
+EXIT_WATCHDOG = 7
+EXIT_DANGER = 8  # only from `--check`
+EXIT_INTERNAL_ERROR = 70  # EX_SOFTWARE of sysexits.h
+
+_ERROR_CODES: tuple[tuple[type[Exception], int], ...] = (
+    (StateInUseError, EXIT_STATE_IN_USE),
+    (LockError, EXIT_STATE_IN_USE),
+    (IdentityError, EXIT_STATE_UNUSABLE),
+    (StoreError, EXIT_STATE_UNUSABLE),
+    (NoAddressError, EXIT_ADDRESS_UNUSABLE),
+    (ConfigError, EXIT_CONFIG),
+    (WatchdogError, EXIT_WATCHDOG),
+    (MeshError, EXIT_ADDRESS_UNUSABLE),
+    (SocketInUseError, EXIT_CONTROL_SOCKET),
+)
 
 
 def parser() -> argparse.ArgumentParser:
@@ -396,6 +421,15 @@ def _self_test(args: argparse.Namespace) -> int:
         except (MdclusterError, OSError) as error:
             print(f"mdclusterd: the verdict is not stored: {error}", file=sys.stderr)
     return 0 if checks.passed(outcomes) else 1
+
+
+def exit_code(error: BaseException) -> int:
+    """Return the exit code of a daemon that cannot start or continue."""
+    cause = error.__cause__
+    if isinstance(cause, OSError) and cause.errno in (errno.ENOSPC, errno.EDQUOT):
+        return EXIT_STATE_FULL  # Unlike other state directory errors, a full disk may clear up.
+    codes = (code for kind, code in _ERROR_CODES if isinstance(error, kind))
+    return next(codes, EXIT_INTERNAL_ERROR)
 
 
 def _report_error(error: MdclusterError) -> int:

@@ -4,7 +4,7 @@ import asyncio
 import hashlib
 import os
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -20,8 +20,8 @@ from mdcluster.core.model import syncs
 from mdcluster.core.model.array import ArrayState, MemberState, SyncKind
 from mdcluster.core.model.cures import DEVICE, mdcadm
 from mdcluster.core.rules.copies.records import Copies
+from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
-from mdcluster.daemon.checks import voting_only
 from mdcluster.daemon.checks.advice import daemon_advice, takeover_advice
 from mdcluster.daemon.checks.config import configuration_findings, witness_findings
 from mdcluster.daemon.checks.write_caches import cache_dangers
@@ -40,6 +40,10 @@ from mdcluster.version import VERSION
 
 CHECK_TIMEOUT_MS = 45_000
 """The time limit for each topic (host, witness, fence agent) that `mdcadm --doctor` checks."""
+_ONLY_VOTES = (
+    "this host sees no member of any array, so it only votes; if it should run arrays, map their "
+    "disks to it and check [driver] members"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,10 +151,8 @@ class NodeChecker:
                 members.append(MemberPaths(state.name, member.device, sum(paths.values())))
                 found += _path_findings(state, path or f"number {member.number}", paths)
         role = []
-        if found and voting_only.only_votes(
-            self._view(), states, readable, self._registry.former_paths
-        ):
-            found, role = [], warnings(Topic.PATHS, voting_only.ADVICE)
+        if found and only_votes(self._view(), states, readable, self._registry.former_paths):
+            found, role = [], warnings(Topic.PATHS, _ONLY_VOTES)
         advice = daemon_advice(settings, [readable[x.uuid] for x in members if x.uuid in readable])
         managed = {
             array for failover in self._view().cluster.failovers for array in failover.arrays
@@ -198,6 +200,29 @@ def _unlisted_voters(view: NodeView, file: ClusterFile) -> Iterator[Finding]:
             f"clusterips lacks the voters {', '.join(sorted(unlisted))}; if this lasts, reload all "
             "nodes, or restore the old names and rename one node at a time",
         )
+
+
+def only_votes(
+    view: NodeView, states: Iterable[ArrayState], readable: Container[str], lost: Container[str]
+) -> bool:
+    """Return whether this voter reads no member, and nothing expects it to run an array.
+    `lost` has the members that it has seen before, and no longer finds."""
+    if view.cluster.voter(view.me.node) is None:
+        return False
+    return not any(
+        any(member.device in readable for member in state.members) or _may_run(view, state, lost)
+        for state in states
+    )
+
+
+def _may_run(view: NodeView, state: ArrayState, lost: Container[str]) -> bool:
+    me = view.me.node
+    if state.is_started_on(me) or any(one.node == me for one in state.running):
+        return True
+    if failover := failover_of(view.cluster, state.uuid):
+        return view.name in (failover.config.nodes or (view.name,))
+    # Nothing lists the standbys of other arrays. A host that has had their disks may be one.
+    return any(member.device in lost for member in state.members)
 
 
 def _array_findings(state: ArrayState) -> Iterator[Finding]:

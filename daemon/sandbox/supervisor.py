@@ -15,7 +15,6 @@ from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.daemon.sandbox.files import NODES, SITES, has_sites, open_sandbox
-from mdcluster.daemon.sandbox.sites import SiteStorage
 
 POLL_S: Final = 0.2
 START_TIMEOUT_S: Final = 60
@@ -130,6 +129,39 @@ class _SandboxNode:
         (self._home / "pid").unlink(missing_ok=True)
 
 
+class _SiteStorage:
+    """The simulated storage of a site, which is powered off while the file SITE.off exists."""
+
+    def __init__(self, root: Path, site: str, disks: tuple[str, ...]) -> None:
+        self._site = site
+        self._power_off_marker = root / f"{site}.off"
+        self._disks = [(root / "disks" / name, root / f"{site}-{name}.kept") for name in disks]
+
+    @property
+    def is_off(self) -> bool:
+        return self._power_off_marker.exists()
+
+    def apply_power_state(self) -> None:
+        off = self.is_off
+        moved = [(disk, kept) for disk, kept in self._disks if (disk if off else kept).exists()]
+        for disk, kept in moved:
+            if off:
+                _unplug_disk(disk, kept)
+            else:
+                kept.rename(disk)
+        if moved:
+            print(f"Site {self._site} is {'off' if off else 'on'}.", flush=True)
+
+
+def _unplug_disk(disk: Path, kept: Path) -> None:
+    """Back up the disk image and delete it. A rename would not make the daemons' I/O fail."""
+    with disk.open("rb") as source:
+        disk.unlink()
+        command = ["cp", "--sparse=always", "/dev/stdin", str(kept)]
+        if subprocess.run(command, stdin=source, check=False).returncode:
+            raise ConfigError(f"cannot keep a copy of {disk}; free some space in {kept.parent}")
+
+
 def _prepare_child() -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # Never outlive the supervisor.
@@ -150,7 +182,7 @@ def run_sandbox(directory: str, *, sites: bool = False) -> None:
 def _run(root: Path) -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
     print(f"Starting nodes {', '.join(NODES)} in {root} ...", flush=True)
-    storages = {name: SiteStorage(root, *site) for name, site in SITES.items() if has_sites(root)}
+    storages = {name: _SiteStorage(root, *site) for name, site in SITES.items() if has_sites(root)}
     nodes = [_SandboxNode(root, name) for name in NODES]
     ready, deadline = False, time.monotonic() + START_TIMEOUT_S
     try:

@@ -4,7 +4,7 @@ This module only reads state. Parts with private state supply their waits throug
 """
 
 from collections.abc import Iterator
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from mdcluster.core.env import Env
 from mdcluster.core.liveness.connections import Connections
@@ -15,14 +15,15 @@ from mdcluster.core.local.disk_waits import DiskWaits
 from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
+from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.ids import CLUSTER_KEY, NodeId
 from mdcluster.core.model.waits import Wait, WaitCause
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.cluster.capacity import voter_limit_refusal
-from mdcluster.core.ties.explain import shortfall
-from mdcluster.core.ties.waiver import DeadPeerWaiver
+from mdcluster.core.rules.cluster.votes import majority, votes_of
+from mdcluster.core.ties.waiver import DeadPeerWaiver, sole_peer
 from mdcluster.core.ties.witness import WitnessVoter
 from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.writer.term import WriterTerm
@@ -120,7 +121,7 @@ def _why_no_writer(node: NodeComponents) -> tuple[str, tuple[str, ...], str]:
     if (
         gone
         and node.waiver.peer is None
-        and (short := shortfall(env, cluster, node.witness, up)) is not None
+        and (short := _shortfall(env, cluster, node.witness, up)) is not None
     ):
         text = (
             f"no quorum: {there} of {len(bound)} voters reachable; unreachable: {', '.join(gone)}"
@@ -132,6 +133,37 @@ def _why_no_writer(node: NodeComponents) -> tuple[str, tuple[str, ...], str]:
         text = "this spectator hears no writer: it is unreachable, or an election is in progress"
         return text, gone, "this node hears a writer"
     return "an election is in progress", (), "a writer is elected"
+
+
+class _MissingVotes(NamedTuple):
+    """How many more hosts a quorum needs, with text for `mdcadm --why` on cause and remedy."""
+
+    missing_hosts: int
+    cause: str = ""
+    remedy: str = ""
+
+
+def _shortfall(
+    env: Env, cluster: ClusterState, witness_voter: WitnessVoter, up: set[NodeId]
+) -> _MissingVotes | None:
+    """Return the shortfall of votes, or None if the nodes in `up` can elect a writer."""
+    votes, witness = votes_of(cluster), cluster.witness
+    hosts = majority(len(votes)) - sum(vote in up for vote in votes)
+    if hosts <= 0:
+        return None
+    if peer := sole_peer(cluster, env.me.node):
+        name = next(voter.name for voter in cluster.voters if voter.node == peer)
+        cure = mdcadm("--continue-without", name, node=env.name, risky=True)
+        ends: str = Hint(f"; if {name} is powered off: ", cure)
+        return _MissingVotes(hosts, "; two nodes without a witness need each other", ends)
+    if witness is None or not witness.votes:
+        return _MissingVotes(hosts)
+    if problem := witness_voter.problem:
+        ends = ", or the witness is back" if witness.votes >= hosts else ""
+        return _MissingVotes(hosts, f"; the witness cannot be used: {problem}", ends)
+    if holder := witness_voter.lease_holder:
+        return _MissingVotes(hosts, f"; {holder} holds the lease on the witness")
+    return _MissingVotes(hosts - witness.votes) if hosts > witness.votes else None
 
 
 def _changed_identity_waits(node: NodeComponents) -> Iterator[Wait]:

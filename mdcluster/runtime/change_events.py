@@ -4,18 +4,19 @@ Every node emits it, unlike the writer's `committed` event. Commits without a vi
 such as those that only record a sync's progress, are skipped.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from mdcluster.core.model.array import ArrayState
+from mdcluster.core.model.array import ArrayState, Member, MemberState
 from mdcluster.core.model.cluster import ClusterState, Entry
+from mdcluster.core.model.labels import sync_label
 from mdcluster.core.quorum.stable_state import without_released
+from mdcluster.metadata.superblock import SECTOR
 from mdcluster.runtime import observe
 from mdcluster.runtime.attribution import NAME_MAX_CHARS, proposer_of
 from mdcluster.status.differences import DisplayNames, differences
 from mdcluster.status.failover.reports import failover_differences
-from mdcluster.status.new_array import new_array_text
 
 DESCRIPTION_MAX_CHARS: Final = 768
 
@@ -60,7 +61,7 @@ class ChangeReporter:
             return
         names = replace(self._names(), arrays=arrays)
         if state is None and isinstance(entry.state, ArrayState):
-            what = new_array_text(entry.state, names)
+            what = _new_array_text(entry.state, names)
         else:
             what = "; ".join(differences(state, entry.state, names, checkpoints=False))
         texts = [(entry.key, what)] if what else []
@@ -89,3 +90,32 @@ def _new_proposal_ids(before: Entry | None, entry: Entry) -> list[str]:
     """Return the IDs of the requests that were committed after `before`, up to `entry`."""
     known = before.recent_proposals if before is not None else ()
     return [proposal for proposal in entry.recent_proposals if proposal not in known]
+
+
+def _new_array_text(state: ArrayState, names: DisplayNames) -> str:
+    """Name the array's shape, members and nodes. Other properties appear only if unusual."""
+    return "; ".join(_new_array_parts(state, names.with_members(state)))
+
+
+def _new_array_parts(state: ArrayState, names: DisplayNames) -> Iterator[str]:
+    shape = f"{state.raid_disks} raid devices of {state.size_sectors * SECTOR // 1024}K"
+    yield f"new array {state.name}: raid{state.level}, {shape}"
+    yield f"members: {', '.join(_member_text(member, names) for member in state.members)}"
+    yield f"runs on: {', '.join(sorted(map(names.node, state.running))) or 'no node'}"
+    unusual = {
+        "exclusive": state.exclusive,
+        "read-only": state.readonly,
+        "paused": bool(state.paused_since_s),
+        "no bitmap": not state.writes_bitmap,
+    }
+    yield from (text for text, applies in unusual.items() if applies)
+    if state.sync and not state.sync.background:
+        yield f"sync: {sync_label(state.sync.kind)}"
+    if state.snapshot:
+        yield f"snapshot: {state.snapshot.name}"
+
+
+def _member_text(member: Member, names: DisplayNames) -> str:
+    notes = [] if member.state is MemberState.IN_SYNC else [member.state.label]
+    notes += [f"site {member.site}"] if member.site else []
+    return names.device(member.device) + (f" ({', '.join(notes)})" if notes else "")

@@ -12,12 +12,31 @@ from mdcluster.errors import MdclusterError
 from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.metadata.errors import DamagedError, DeviceLocation
 from mdcluster.metadata.rings import PAYLOAD_BYTES_MAX
-from mdcluster.tools.inspection.json_keys import STATE_KEYS
 
 ITEMS_MAX: Final = 4096
 DEPTH_MAX: Final = 16
 
 JsonValue = None | bool | int | float | str | list["JsonValue"] | dict[str, "JsonValue"]
+
+STATE_KEYS = {
+    "version_at_re_add": "returned_after",
+    "version_at_failure": "left_at",
+    "bitmap_covered": "by_bitmap",
+    "incarnation": "life",
+    "join_epoch": "stay",
+    "suspect_ranges": "suspect",
+    "old_size_sectors": "former_sectors",
+    "paused_since_s": "paused_s",
+    "last_sync_serial": "last_serial",
+    "last_join_epoch": "stays",
+    "deferred_fences": "unfenced",
+    "next_dev_number": "next_number",
+    "reserved_slots": "kept_slots",
+    "version": "stamp",
+    "start_number": "start",
+    "tombstones": "gone",
+}
+"""The JSON keys of renamed fields, which keep their released names in `mdcinspect`."""
 
 
 def committed_state(payload: bytes, location: DeviceLocation) -> JsonValue:

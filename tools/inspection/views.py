@@ -1,15 +1,16 @@
 """The `superblock`, `checkpoint` and `rings` subcommands of `mdcinspect`."""
 
+from mdcluster.members.guest_area import read_copies
 from mdcluster.metadata import examine
 from mdcluster.metadata.cluster_area import AreaHeader, NodeEntry
 from mdcluster.metadata.errors import DeviceLocation, MetadataError
+from mdcluster.metadata.guest_area import Directory, GuestRegion, Owner
 from mdcluster.metadata.layout import bitmap_covered_sectors
 from mdcluster.metadata.rings import LANE_NAMES, Ring, RingRecord, record_offset_bytes
 from mdcluster.metadata.scan import ArrayMembers, ScannedDevice, ScanResult
-from mdcluster.metadata.superblock import FEATURE_RECOVERY, Superblock, md_uuid
+from mdcluster.metadata.superblock import FEATURE_RECOVERY, SECTOR, Superblock, md_uuid
 from mdcluster.tools.inspection.bitmaps import describe_possible_mismatch
 from mdcluster.tools.inspection.commits import RingCommit
-from mdcluster.tools.inspection.guests import guest_directory, guest_json, guest_section
 from mdcluster.tools.inspection.payload import committed_state, indented_lines
 from mdcluster.tools.inspection.report import (
     InspectionReport,
@@ -37,16 +38,16 @@ def superblock_report(found: ScanResult) -> InspectionReport:
         report.sections.append(Section(f"{device.path}:", _superblock_lines(one)))
         if header is not None:
             report.sections.append(_header_section(header))
-        guests = guest_directory(device, report.problems)
+        guests = _guest_directory(device, report.problems)
         if guests is not None:
-            report.sections.append(guest_section(guests))
+            report.sections.append(_guest_section(guests))
         report.json_items.append(
             {
                 "device": device.path,
                 "size_bytes": device.size_bytes,
                 "superblock": None if one is None else examine.as_dict(one.superblock),
                 "cluster_area": None if header is None else _header_json(header),
-                "guest_area": None if guests is None else guest_json(guests),
+                "guest_area": None if guests is None else _guest_json(guests),
             }
         )
     return report
@@ -115,6 +116,43 @@ def _header_json(header: AreaHeader) -> dict[str, object]:
                 "boot_counter": node.boot_counter,
             }
             for node in header.nodes
+        ],
+    }
+
+
+def _guest_directory(device: ScannedDevice, problems: list[MetadataError]) -> Directory | None:
+    """Return None if the member never had guests, or if they cannot be read."""
+    if device.header is None or device.superblock is None:
+        return None
+    region = GuestRegion(
+        device.header.area.end_bytes, device.superblock.data_offset_sectors * SECTOR
+    )
+    owner = Owner(device.header.cluster_uuid, device.header.array_uuid)
+    try:
+        copies = read_copies(device.path, region, owner)
+    except MetadataError as error:
+        problems.append(error)
+        return None
+    return copies.newest if any(copies) else None
+
+
+def _guest_section(directory: Directory) -> Section:
+    generation = "unknown; the list is lost" if directory.is_lost else directory.generation
+    rows = tuple(
+        (guest, one.digest or "outdated", str(one.size_bytes))
+        for guest, one in directory.guests.items()
+    )
+    columns = ("GUEST", "DIGEST", "BYTES") if rows else ()
+    return Section("  Guest area:", (f"{'Generation':>15} : {generation}",), columns, rows)
+
+
+def _guest_json(directory: Directory) -> dict[str, object]:
+    return {
+        "generation": directory.generation,
+        "lost": directory.is_lost,
+        "guests": [
+            {"uuid": guest, "digest": one.digest or None, "size_bytes": one.size_bytes}
+            for guest, one in directory.guests.items()
         ],
     }
 

@@ -21,7 +21,7 @@ from mdcluster.config.identity import (
     finalize_identity,
     load_or_create_identity,
 )
-from mdcluster.daemon.exit_codes import EXIT_STATE_FULL, EXIT_STATE_UNUSABLE, exit_code
+from mdcluster.daemon.main import EXIT_STATE_FULL, EXIT_STATE_UNUSABLE, exit_code
 from mdcluster.md.kernel.selftest.record import SelfTestRecord, write_record
 from tests.unit.limits import LIMIT_S
 

@@ -11,8 +11,7 @@ import pytest
 
 from mdcluster.daemon import main as command
 from mdcluster.daemon.checks import host
-from mdcluster.daemon.exit_codes import EXIT_INTERNAL_ERROR
-from mdcluster.daemon.main import main
+from mdcluster.daemon.main import EXIT_INTERNAL_ERROR, main
 from mdcluster.daemon.service import Service
 from tests.unit.tools import schemas
 

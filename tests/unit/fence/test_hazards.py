@@ -7,7 +7,7 @@ import pytest
 from mdcluster.config.settings import Settings, parse_settings
 from mdcluster.core.events import HazardsChanged
 from mdcluster.core.model.hazards import FenceHazard
-from mdcluster.daemon.monitors import hazards as monitor
+from mdcluster.daemon import fencing
 from mdcluster.fence import hazards
 from tests.support.fence_settings import WATCHDOG
 from tests.unit.limits import LIMIT_S
@@ -72,9 +72,9 @@ def test_the_cpu_tells_only_without_systemd(
 
 async def test_a_change_of_systemd_reaches_the_core(install, monkeypatch):
     install(*systemctl("10min", "masked"))
-    monkeypatch.setattr(monitor, "PERIOD_S", 0.01)
+    monkeypatch.setattr(fencing, "HAZARDS_PERIOD_S", 0.01)
     events, before = asyncio.Queue(), (FenceHazard.SLEEPS, FenceHazard.VIRTUAL)
-    task = asyncio.create_task(monitor.report_hazards(lambda: before, events.put_nowait))
+    task = asyncio.create_task(fencing.report_hazards(lambda: before, events.put_nowait))
     event = await asyncio.wait_for(events.get(), LIMIT_S)
     task.cancel()
     assert event == HazardsChanged((FenceHazard.FEEDS_IN_REBOOT, FenceHazard.VIRTUAL))

@@ -13,9 +13,9 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.core.model.reasons import Refusal
 from mdcluster.members.discovery.device_scan import scan_device
-from mdcluster.members.erasing import erase
 from mdcluster.members.errors import MembersError
 from mdcluster.members.nonce_format import NONCE_OFFSET_BYTES
+from mdcluster.members.overwriting import _erase as erase
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.layout import AREA_OFFSET_BYTES, HEADER_BYTES, HEADER_COPIES
 from mdcluster.write_gate import WriteGateClosedError

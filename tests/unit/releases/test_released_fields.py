@@ -10,8 +10,7 @@ import pytest
 
 from mdcluster.core.model.features import tag_of
 from mdcluster.metadata.errors import DeviceLocation
-from mdcluster.tools.inspection.json_keys import STATE_KEYS
-from mdcluster.tools.inspection.payload import committed_state
+from mdcluster.tools.inspection.payload import STATE_KEYS, committed_state
 from mdcluster.wire.codec import Codec
 from tests.fixtures.record_fields import ROOTS, by_name
 from tests.support.fingerprint import RELEASED_CLASS_NAMES

@@ -19,8 +19,8 @@ from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cluster import ClusterState, Voter
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.daemon.checks import host
+from mdcluster.daemon.checks.checkup import only_votes
 from mdcluster.daemon.checks.config import configuration_findings
-from mdcluster.daemon.checks.voting_only import only_votes
 from mdcluster.daemon.reloading import settings_after_reload
 from mdcluster.fence import checks
 from mdcluster.host import blockdev
