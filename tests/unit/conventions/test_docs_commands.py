@@ -1,10 +1,7 @@
-"""A check that a test runs the commands of each guide and recipe, or that the page says otherwise.
+"""A check that a test runs each guide's and recipe's commands, or that the manual admits the gap.
 
-A page says so in one of these sentences, whose links lead to its own sections:
-
-* No test reads and runs the commands of this page.
-* No test reads and runs the commands of this page, except those under [A](#a) and [B](#b).
-* No test reads and runs the commands under [A](#a) and [B](#b).
+The table of untested procedures in `SUPPORTED.md` has a row for each page with commands that no
+test runs. The row links to their sections, or says "all", or "all except" and the others.
 
 A test that has its own copy of a command does not count, because the page could change without it.
 """
@@ -72,9 +69,8 @@ RUN_BY = {
     "UPGRADE.md": {"vm/cluster/upgrades.py": ["Steps"]},
 }
 """By page: each file in `tests/` that reads commands from it, with the headings of those."""
-NOT_RUN = re.compile(r"^No test reads and runs the commands (of this page|under)(.*)", re.M)
 NEVER_TRIED = "This part has not been tried."
-"""A section that says this needs no other sentence."""
+"""A section that says this needs no row."""
 LANGUAGES = {"sh", "bash", "console"}
 HEADING_OR_BLOCK = re.compile(r"^#+ ([^\n]*)|^ *```(\w*)\n.*?^ *```", re.M | re.S)
 
@@ -90,19 +86,26 @@ def sections_with_commands(text):
     return found
 
 
+def untested_procedures():
+    """Return the second cell of each row of the table, by the path of its page."""
+    text = (ROOT / "docs/reference/SUPPORTED.md").read_text(encoding="utf-8")
+    table = text.split("\n## Untested procedures\n")[1].split("\n## ")[0]
+    rows = re.findall(r"^\| \[.*?\]\(\.\./(.*?)\) \| (.*) \|$", table, re.M)
+    return {ROOT / "docs" / path: cell for path, cell in rows}
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_commands_are_run_or_the_page_says_that_they_are_not(page):
-    text = page.read_text(encoding="utf-8")
-    sections = sections_with_commands(text)
+def test_commands_are_run_or_listed_as_untested(page):
+    sections = sections_with_commands(page.read_text(encoding="utf-8"))
     run = {x for headings in RUN_BY.get(page.name, {}).values() for x in headings or sections}
     assert run <= sections, "RUN_BY lists a section that has no commands"
-    sentence = NOT_RUN.search(text)
-    named = set(re.findall(r"\[([^]]+)\]\(#", sentence[2])) if sentence else set()
-    if sentence and sentence[1] == "of this page":
-        assert named == run, "the page's exceptions differ from RUN_BY"
+    cell = untested_procedures().get(page, "")
+    named = set(re.findall(r"\[([^]]+)\]\(", cell))
+    if cell.startswith("all"):
+        assert named == run, "the row's exceptions in SUPPORTED.md differ from RUN_BY"
     else:
-        assert sections - run <= named, "add a test to RUN_BY, or a sentence to the page"
-        assert not named & run, "the page denies a test that RUN_BY lists"
+        assert sections - run <= named, "add a test to RUN_BY, or the section to SUPPORTED.md"
+        assert not named & run, "SUPPORTED.md denies a test that RUN_BY lists"
 
 
 @pytest.mark.parametrize("name", RUN_BY)
