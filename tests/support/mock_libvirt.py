@@ -1,22 +1,22 @@
 """One host's libvirt for tests: the files and the switches of `mock_virsh.py`."""
 
+import atexit
 import json
-import marshal
 import os
 import shlex
 import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import uuid
 from contextlib import suppress
 from functools import cache
-from importlib.util import MAGIC_NUMBER
 from itertools import pairwise
 from pathlib import Path
 
 import mdcluster
-from tests.support import mock_virsh
+from tests.support import mock_libvirtd, mock_virsh
 from tests.timings import TIMEOUT_S
 
 HOOK = Path(mdcluster.__file__).parent / "share/examples/libvirt-qemu-hook"
@@ -57,10 +57,23 @@ def guest_xml(name, disk, *, mib=64, cache="none", devices="", extra="", machine
 
 
 @cache
-def _compiled_virsh():
-    """Python would otherwise compile the script for each call, which takes longer than the call."""
-    code = compile(Path(mock_virsh.__file__).read_text(), mock_virsh.__file__, "exec")
-    return MAGIC_NUMBER.ljust(16, b"\0") + marshal.dumps(code)
+def _virsh_script():
+    """Start the server that all hosts of this process share, and return its client."""
+    directory = tempfile.mkdtemp(prefix="mock-libvirtd-")
+    os.mkfifo(path := f"{directory}/requests")
+    with open(path, "r+b", buffering=0) as requests:
+        words = mock_libvirtd.__name__, str(requests.fileno()), HOOK, mock_libvirtd.TITLE_ROOM
+        server = subprocess.Popen(
+            [sys.executable, "-ESm", *words],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            pass_fds=[requests.fileno()],
+            cwd=Path(__file__).parents[2],
+            start_new_session=True,
+        )
+    atexit.register(server.communicate, b"end")
+    atexit.register(shutil.rmtree, directory)
+    return mock_libvirtd.CLIENT.format(requests=shlex.quote(path))
 
 
 class MockLibvirt:
@@ -79,9 +92,7 @@ class MockLibvirt:
         self.write("usr/share/OVMF/OVMF_CODE_4M.fd")
         self.write("sys/class/net/br0/ifindex")
         self.set_memory(mib=4096)
-        (program := root / "mock/virsh.pyc").write_bytes(_compiled_virsh())
-        words = shlex.join([sys.executable, "-IS", str(program), str(root)])
-        self.write("virsh", f'#!/bin/sh\nexec {words} "$@"\n').chmod(0o755)
+        self.write("virsh", _virsh_script()).chmod(0o755)
 
     @property
     def settings(self):
@@ -159,7 +170,7 @@ class MockLibvirt:
     def virsh(self, *words, check=True):
         command = [self.program, *words]
         done = subprocess.run(
-            command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+            command, input="", capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         )
         assert not (check and done.returncode), done.stderr
         return done

@@ -8,9 +8,9 @@ state is in ROOT/mock. A new verb is a function in `VERBS`.
 A guest reads a counter from its first disk, and keeps writing the next number to all its disks. It
 logs each acknowledged write, so a number that the log has twice is a lost write or a second writer.
 A second log, by UUID, names the disks. The disk /dev/md/rN is block N of the embedded array r, and
-an overlay is a full copy. This file imports little, since it starts for every call.
+an overlay is a full copy. The tests run it through `mock_libvirtd.py`.
 
-No libvirtd runs between the calls, so the files of a killed guest stay until the next call.
+Nothing watches the guests between calls, so the files of a killed guest stay until the next call.
 """
 
 import fcntl
@@ -142,19 +142,23 @@ def running_pid(name):
     return pid
 
 
+def run_hook(argv, xml, env):
+    import subprocess  # noqa: PLC0415
+
+    command, env = [sys.executable, "-IS", *argv], os.environ | env
+    return subprocess.run(command, input=xml, env=env, capture_output=True, text=True, check=False)
+
+
 def call_hook(name, operation, xml):
     """Return the XML, as the hook has changed it."""
     if exists(hook := "etc/libvirt/hooks/qemu.d/mdcluster"):
-        import subprocess  # noqa: PLC0415
-
         run_dir = json.loads(read("mock/host"))["run_dir"]
-        env = {**os.environ, "MDCLUSTER_HOOK_RUN_DIR": run_dir}
+        env = {"MDCLUSTER_HOOK_RUN_DIR": run_dir}
         if exists("mock/mdcadm"):
             env["PATH"] = os.path.dirname(sys.executable)
             env["MDCLUSTER_SOCKET"] = f"{run_dir}/control.sock"
             env["MDCLUSTER_HOOK_DIR"] = f"{ROOT}/run/mdcluster-libvirt"
-        command = [sys.executable, "-IS", f"{ROOT}/{hook}", name, operation, "begin", "-"]
-        done = subprocess.run(command, input=xml, env=env, capture_output=True, text=True)  # noqa: PLW1510
+        done = run_hook([f"{ROOT}/{hook}", name, operation, "begin", "-"], xml, env)
         if done.returncode:
             raise Refusal(f"Hook script execution failed: {done.stderr}")
         return done.stdout or xml
@@ -514,6 +518,13 @@ def boot(name, xml, options):
     launch(name, xml, is_paused="paused" in options)
 
 
+def spawn_guest(name, answering):
+    actions = [(os.POSIX_SPAWN_DUP2, answering, 1)]
+    actions += [(os.POSIX_SPAWN_OPEN, 2, f"{ROOT}/mock/log", os.O_WRONLY | os.O_CREAT, 0o600)]
+    argv = [sys.executable, "-IS", __file__, ROOT, "-name", name_option(name)]
+    os.posix_spawn(argv[0], argv, {}, file_actions=actions, setpgroup=0)
+
+
 def launch(name, xml, *, is_paused):
     """Start the guest's process, and wait until it has opened its disks."""
     with lock(name):
@@ -525,10 +536,7 @@ def launch(name, xml, *, is_paused):
         write(f"mock/{name}.disks", json.dumps(writable_disks(xml)))
         log(name, "starting up")
         answer, answering = os.pipe()
-        actions = [(os.POSIX_SPAWN_DUP2, answering, 1)]
-        actions += [(os.POSIX_SPAWN_OPEN, 2, f"{ROOT}/mock/log", os.O_WRONLY | os.O_CREAT, 0o600)]
-        argv = [sys.executable, "-IS", __file__, ROOT, "-name", name_option(name)]
-        os.posix_spawn(argv[0], argv, {}, file_actions=actions, setpgroup=0)
+        spawn_guest(name, answering)
         os.close(answering)
         if (text := os.read(answer, 1000).decode()) != "ready":
             clean_up(name)

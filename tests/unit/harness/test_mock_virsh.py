@@ -1,9 +1,13 @@
 """The mock of libvirt does what libvirt 9.0 does, where the pool's tests rely on that."""
 
+import subprocess
+from subprocess import PIPE
+
 import pytest
 
 from tests.cluster.support.polling import wait_for
 from tests.support.mock_libvirt import MockLibvirt, disk_log, guest_uuid, guest_xml, write_violation
+from tests.timings import TIMEOUT_S
 
 
 @pytest.fixture
@@ -20,6 +24,19 @@ def refusal(host, *words):
     done = host.virsh(*words, check=False)
     assert done.returncode
     return done.stderr
+
+
+def test_a_hung_call_ends_with_its_virsh(host):
+    host.switch("hung")
+    with subprocess.Popen([host.program], stdin=PIPE, stdout=PIPE, stderr=PIPE) as virsh:
+        host.switch("no-ssh")
+        virsh.stdin.write(b"--connect qemu+ssh://b/system list\nstart web\n")
+        virsh.stdin.flush()
+        assert b"failed to connect" in virsh.stderr.readline()
+        virsh.kill()
+        virsh.communicate(timeout=TIMEOUT_S)  # The server's worker has these pipes too.
+    host.switch("hung", False)
+    assert not host.running()
 
 
 def test_an_id_goes_before_a_name_and_a_rename_keeps_the_uuid(host):
