@@ -61,9 +61,9 @@ class FailoverCommands:
             host.agent.work(peers)
             if why := guest_host.execute(peers):
                 raise ScenarioError(why)
-            if told.get(host) != (host.starts, host.agent.observed):
-                told[host] = host.starts, host.agent.observed
-                host.event(host.agent.observed)
+            if told.get(host) != (host.starts, observed := host.agent.observed):
+                told[host] = host.starts, observed
+                host.event(observed)
         served = [x for h in self.hosts.values() for x in h.agent.started if h.agent.has_lease]
         shared = (self._group(x) for x in served if served.count(x) > 1)
         if not all(group.migration or group.holdings for group in shared):

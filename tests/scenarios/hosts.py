@@ -253,7 +253,7 @@ class Host(Md):
             message = as_received(message, max(to.feature_level_max, effect.level))
         envelope = Envelope(self.incarnation, effect.to, message, start)
         # Do not log the empty vote that a voter sends to itself once its real vote is durable.
-        if effect.message != Vote(effect.message.term, False, "", (), ()):
+        if type(message) is not Vote or message != Vote(message.term, False, "", (), ()):
             self.world.note(envelope.text)
         self.world.send(envelope)
 

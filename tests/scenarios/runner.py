@@ -5,6 +5,8 @@ of `expect` and `until` are the methods `is_...`.
 """
 
 import inspect
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +59,8 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
         self.log: list[str] = []
         self.out: list[str] = []
         self.block_from = 0
+        self._replies: list[str] = []
+        self._searched: dict[str, int] = {}  # by text: the line of the log at which `saw` goes on
         self.line = 0
         self.proposals: dict[str, m.Change] = {}
 
@@ -67,9 +71,13 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
         blocks = parse(self.path)
         return render(blocks, [self._run_block(block) for block in blocks])
 
+    def prints_expected(self) -> bool:
+        """Run the script up to the first block whose output differs."""
+        return all(self._run_block(block) == block.expected for block in parse(self.path))
+
     def _run_block(self, block: Block) -> list[str]:
         self.out = []
-        self.block_from = len(self.log)
+        self.block_from, self._searched = len(self.log), {}
         for command in block.commands:
             self.line = command.line
             self._run_command(command)
@@ -84,6 +92,9 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
             raise ScenarioError(f"{where}\n  {error}") from error
 
     def _call(self, prefix: str, name: str, arguments: list[str]) -> Any:
+        return self._bound(prefix, name, arguments)()
+
+    def _bound(self, prefix: str, name: str, arguments: list[str]) -> Callable[[], Any]:
         method = getattr(self, prefix + name.replace("-", "_"), None)
         if method is None:
             raise ScenarioError(f"unknown command or condition {name!r}")
@@ -91,14 +102,16 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
             inspect.signature(method).bind(*arguments)
         except TypeError as error:
             raise ScenarioError(f"{name}: {error}") from None
-        return method(*arguments)
+        return partial(method, *arguments)
 
     def _note(self, text: str) -> None:
         if len(self.log) >= LOG_MAX:
             raise ScenarioError(f"more than {LOG_MAX} effects")
         self.log.append(text)
         who, _, what = text.partition(": ")
-        kind = what.split(" ")[0]
+        kind = what.partition(" ")[0]
+        if kind == "ClientReply":
+            self._replies.append(what)
         if kind in self.watched and (
             not self.watched_nodes or who.split(" ")[0] in self.watched_nodes
         ):
@@ -214,7 +227,7 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
 
     def do_until(self, *condition: str) -> None:
         """`until CONDITION` advances time until the condition is true, for at most 20 s."""
-        if not self.world.run(self.world.now_ms + UNTIL_MS, lambda: self._evaluate(condition)):
+        if not self.world.run(self.world.now_ms + UNTIL_MS, self._condition(condition)):
             raise ScenarioError(f"not so within {UNTIL_MS} ms")
 
     # --- requests from administrators ----------------------------------------------------
@@ -317,15 +330,14 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
 
     def do_expect(self, *condition: str) -> None:
         """`expect CONDITION` fails the scenario if the condition is false, even with --rewrite."""
-        if not self._evaluate(condition):
+        if not self._condition(condition)():
             raise ScenarioError("it does not hold")
 
-    def _evaluate(self, condition: tuple[str, ...]) -> bool:
-        name, *arguments = condition
-        if name == "not":
-            name, *arguments = arguments
-            return not self._call("is_", name, arguments)
-        return bool(self._call("is_", name, arguments))
+    def _condition(self, words: tuple[str, ...]) -> Callable[[], bool]:
+        is_negated = words[0] == "not"
+        name, *arguments = words[is_negated:]
+        holds = self._bound("is_", name, arguments)
+        return lambda: bool(holds()) != is_negated
 
     def is_writer(self, name: str) -> bool:
         """`writer b` is true if b is the writer and its write gate is open."""
@@ -343,11 +355,16 @@ class Runner(FaultCommands, Changes, SiteCommands, FailoverCommands, WitnessComm
 
     def is_saw(self, *text: str) -> bool:
         """`saw TEXT` is true if a line of this block starts with TEXT. The node is optional."""
-        wanted, lines = " ".join(text), self.log[self.block_from :]
-        return any(x.startswith(wanted) or x.partition(": ")[2].startswith(wanted) for x in lines)
+        wanted = " ".join(text)
+        for line in self.log[self._searched.get(wanted, self.block_from) :]:
+            if line.startswith(wanted) or line.partition(": ")[2].startswith(wanted):
+                return True
+        self._searched[wanted] = len(self.log)
+        return False
 
     def is_done(self, proposal: str) -> bool:
-        return any(f": ClientReply {proposal} done" in x for x in self.log)
+        wanted = f"ClientReply {proposal} done"
+        return any(reply.startswith(wanted) for reply in self._replies)
 
     def is_holds(self, array: str, name: str) -> bool:
         """`holds r0 a` is true if host a suspends any writes to the array, for any reason."""

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.scenarios.planted.check import assert_caught
 from tests.scenarios.runner import Runner, scenario_path
 from tests.scenarios.script import ScenarioError
 
@@ -82,3 +83,9 @@ def test_expected_output_that_is_not_printed_fails(tmp_path: Path) -> None:
     path = tmp_path / "leftover.txt"
     path.write_text("nodes a\n----\na: Fence b\n", encoding="utf-8")
     assert Runner(path).run() != path.read_text(encoding="utf-8")
+    assert not Runner(path).prints_expected()
+
+
+def test_a_scenario_without_a_planted_bug_does_not_count_as_a_catch(monkeypatch):
+    with pytest.raises(AssertionError, match="does not notice"):
+        assert_caught(monkeypatch, (Runner, "do_view", Runner.do_view, "resync-windows"))

@@ -53,7 +53,7 @@ class Disk:
         return not self.fails_for & {host, "*"}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Envelope:
     """A message in transit."""
 

@@ -3,17 +3,21 @@
 import hashlib
 from dataclasses import fields, is_dataclass
 from enum import Enum
+from functools import cache
+from operator import attrgetter
 
 from mdcluster.core.effects import Send
 from mdcluster.core.model.reasons import Refusal
 from mdcluster.runtime.loop import CODEC
 from tests.sim.cores import node_core
 
+_PLAIN = frozenset((type(None), bool, int, float, str, bytes))
+
 
 class Trace:
     """Hashes each step's time, event and effects with all values, and each message's bytes.
 
-    Hashing takes longer than the simulation itself, so only runs that are compared use a trace.
+    Hashing is slow, so only runs that are compared use a trace.
     """
 
     def __init__(self):
@@ -42,15 +46,22 @@ class Trace:
 
 def _values(value):
     """Convert a value to plain tuples that do not depend on field names or the order of sets."""
-    if isinstance(value, Enum):
-        return value.value
-    if isinstance(value, Refusal):
-        return value.code, str(value)
-    if value is None or isinstance(value, int | float | str | bytes):
-        return value
-    if isinstance(value, tuple | list):
-        return tuple(map(_values, value))
-    if isinstance(value, set | frozenset):
-        return tuple(sorted(map(_values, value)))
-    assert is_dataclass(value), f"the trace cannot hash a {type(value).__name__}"
-    return type(value).__name__, *(_values(getattr(value, f.name)) for f in fields(value))
+    kind = type(value)
+    return value if kind in _PLAIN else _converter(kind)(value)
+
+
+@cache
+def _converter(kind):
+    if issubclass(kind, Enum):
+        return attrgetter("value")
+    if issubclass(kind, Refusal):
+        return lambda value: (value.code, str(value))
+    if issubclass(kind, tuple(_PLAIN)):
+        return lambda value: value
+    if issubclass(kind, tuple | list):
+        return lambda value: tuple(map(_values, value))
+    if issubclass(kind, set | frozenset):
+        return lambda value: tuple(sorted(map(_values, value)))
+    assert is_dataclass(kind), f"the trace cannot hash a {kind.__name__}"
+    name, names = kind.__name__, [one.name for one in fields(kind)]
+    return lambda value: (name, *[_values(getattr(value, one)) for one in names])
