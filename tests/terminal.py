@@ -2,15 +2,13 @@
 
 import fcntl
 import os
-import pty
 import re
 import select
-import signal
 import struct
+import subprocess
 import termios
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from types import TracebackType
 from typing import Any, Final
 
@@ -18,16 +16,6 @@ from tests.timings import TIMEOUT_S
 
 LIMIT_S: Final = TIMEOUT_S
 _TOKEN: Final = re.compile(r"\x1b\[(\??)([\d;]*)([A-Za-z])|([\r\n])|([^\x1b\r\n]+)")
-
-
-def _default_attributes():
-    """Ask a new terminal, since the program may have changed its own already."""
-    master, slave = os.openpty()
-    try:
-        return termios.tcgetattr(master)
-    finally:
-        os.close(master)
-        os.close(slave)
 
 
 class Terminal:
@@ -42,14 +30,17 @@ class Terminal:
         env: Mapping[str, str] | None = None,
     ) -> None:
         self.output = b""
-        self._code: int | None = None
-        self.columns, self.rows = columns, rows
         around = {**os.environ, "TERM": "xterm-256color", **(env or {})}
-        self.pid, self._fd = pty.fork()
-        if self.pid == 0:
-            self._resize(0)
-            os.execvpe(command[0], list(command), around)
-        self.initial_attributes = _default_attributes()
+        self._fd, slave = os.openpty()
+        self.resize(columns, rows)
+        self.initial_attributes = self.attributes()
+        # The terminal that a session's leader opens first becomes its controlling terminal.
+        words = ["/bin/sh", "-c", 'exec "$@" <>"$0"', os.ttyname(slave), *command]
+        self._process = subprocess.Popen(
+            words, stdout=slave, stderr=slave, env=around, start_new_session=True
+        )
+        self.pid = self._process.pid
+        os.close(slave)
 
     def __enter__(self) -> Terminal:
         return self
@@ -60,18 +51,13 @@ class Terminal:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        if self._code is None:
-            with suppress(ProcessLookupError):
-                os.kill(self.pid, signal.SIGKILL)
-            os.waitpid(self.pid, 0)
+        self._process.kill()
+        self._process.wait()
         os.close(self._fd)
 
     def resize(self, columns: int, rows: int) -> None:
         self.columns, self.rows = columns, rows
-        self._resize(self._fd)
-
-    def _resize(self, fd: int) -> None:
-        fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("HHHH", self.rows, self.columns, 0, 0))
+        fcntl.ioctl(self._fd, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
 
     def press(self, keys: bytes) -> None:
         os.write(self._fd, keys)
@@ -108,9 +94,7 @@ class Terminal:
         while self._read(end_s):
             pass
         assert time.monotonic() < end_s, f"it goes on:\n{self.screen()}"
-        _, status = os.waitpid(self.pid, 0)
-        self._code = os.waitstatus_to_exitcode(status)
-        return self._code
+        return self._process.wait()
 
     def _read(self, end_s: float) -> bool:
         """Read more output. Return False after the deadline `end_s`, or if the program is gone."""

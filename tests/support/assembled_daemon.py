@@ -1,8 +1,7 @@
 """A whole daemon inside the test process, with every optional part that needs no kernel."""
 
-import ast
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -26,10 +25,10 @@ from mdcluster.md.kernel.selftest.record import SelfTestRecord
 from tests.cluster.support.ports import free_ports
 from tests.nbd_client import NbdClient
 from tests.timings import TIMEOUT_S
+from tests.unit.conventions.syntax import sources
 from tests.unit.md.driver_suite import wait_until
 from tests.unit.members.kit import create_request, image
 
-ROOT = Path(__file__).parents[2]
 DRIVERS = ("embedded", "kernel")
 
 _SETTINGS = """
@@ -59,11 +58,9 @@ plug = '1'
 """
 
 
-def daemon_source() -> Iterator[tuple[str, ast.Module]]:
-    """Yield the path and the syntax tree of each module that may run in the daemon."""
-    for path in sorted(file for top in ("daemon", "mdcluster") for file in (ROOT / top).rglob("*")):
-        if path.suffix == ".py":
-            yield str(path.relative_to(ROOT)), ast.parse(path.read_text())
+def daemon_source() -> dict[str, str]:
+    """Return the text of each module that may run in the daemon, by its path."""
+    return {path: text for path, text in sources().items() if not path.startswith("tools/")}
 
 
 @dataclass

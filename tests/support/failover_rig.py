@@ -8,17 +8,12 @@ from mdcluster.failover.agent import agent, run
 from mdcluster.failover.model.records import HostSetup, Job, Plan, Spec, VolumeSpec
 from tests.support.failover_host import FakeHost
 from tests.timings import TIMEOUT_S
+from tests.unit.limits import until
 
 SPEC = Spec((VolumeSpec("data", "/srv/data", "x-a=5%"),), "192.0.2.10/24", "", ("db.service",))
 SYSTEMD = HostSetup("a", has_systemd=True, timeout_ms=60_000)
 PROGRAMS = HostSetup("a", start_program="/start", stop_program="/stop", timeout_ms=60_000)
 STOP_STEPS = ["stop db.service", "remove address", "stop srv-data.mount"]
-
-
-async def until(reached):
-    async with asyncio.timeout(TIMEOUT_S):
-        while not reached():  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
 
 
 class Rig(FakeHost):

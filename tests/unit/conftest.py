@@ -4,9 +4,18 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from hypothesis import given, strategies
 
 from mdcluster.handlers import node_access
 from tests.scenarios.runner import Runner
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Let Hypothesis run once before `gc.freeze`. Its first run looks for the owner of its random
+    generator, and warns if that is frozen."""
+    if any(item.get_closest_marker("hypothesis") for item in session.items):
+        given(strategies.none())(lambda _: None)()
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ import random
 import socket
 import stat
 import threading
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -576,7 +575,7 @@ async def test_a_path_too_long_or_not_writable_is_explained(path: Path) -> None:
         await ControlServer(path / "below.sock", done).start()
 
 
-async def test_close_ends_clients_and_is_quick(path: Path) -> None:
+async def test_close_ends_clients_without_waiting_for_their_requests(path: Path) -> None:
     async def stuck(request: Request, sink: ReplySink) -> None:
         await asyncio.Event().wait()
 
@@ -586,9 +585,7 @@ async def test_close_ends_clients_and_is_quick(path: Path) -> None:
     peer.send(1, "status")
     peer.send(2, "events")
     assert await peer.receive()
-    before = time.monotonic()
-    await server.close()
-    assert time.monotonic() - before < WAIT_MAX_S
+    await asyncio.wait_for(server.close(), WAIT_MAX_S)
     with contextlib.suppress(ConnectionError):
         assert await peer.receive() is None
     peer.close()

@@ -1,6 +1,7 @@
 """The core's structure: no import circle, and a handler for every input."""
 
 import ast
+import re
 from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import get_args
@@ -10,13 +11,14 @@ from mdcluster.core.model import changes
 from tests.support.writer_world import elected
 
 ROOT = Path(__file__).parents[3]
+FROM_IMPORT = re.compile(r"^ *(?:lazy )?(from \S+ import (?:\([^)]*\)|.*))", re.MULTILINE)
 
 
 def imports_of(path):
-    for node in ast.walk(ast.parse(path.read_text())):
-        if isinstance(node, ast.ImportFrom):
-            yield node.module
-            yield from (f"{node.module}.{alias.name}" for alias in node.names)
+    for statement in FROM_IMPORT.findall(path.read_text()):
+        (node,) = ast.parse(statement).body
+        yield node.module
+        yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
 
 def test_the_core_has_no_import_circle_even_for_types():

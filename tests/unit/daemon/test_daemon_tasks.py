@@ -3,6 +3,7 @@
 import ast
 import asyncio
 import logging
+import re
 from collections.abc import Coroutine
 from contextlib import asynccontextmanager
 
@@ -60,13 +61,15 @@ STOP_THE_NODE = {
     "embedded": {"fence agent monitor", "witness poll"},
     "kernel": {"fence agent monitor", "witness poll", "reservation upkeep", "preemption poll"},
 }
+STARTERS = "create_task", "ensure_future", "run_coroutine_threadsafe"
+MAY_START = re.compile("|".join((r"Task\(", *STARTERS)))
 
 
 def task_starters(node, function=""):
     """Yield the name of each function that mentions one of asyncio's ways to start a task."""
     name = getattr(node, "attr", None) or getattr(node, "id", None)
     is_call = isinstance(node, ast.Call) and ast.unparse(node.func) in ("asyncio.Task", "Task")
-    if is_call or name in ("create_task", "ensure_future", "run_coroutine_threadsafe"):
+    if is_call or name in STARTERS:
         yield function
     if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
         function = node.name
@@ -75,7 +78,8 @@ def task_starters(node, function=""):
 
 
 def test_the_source_starts_lasting_tasks_only_through_the_helper():
-    found = {f"{path}:{name}" for path, tree in daemon_source() for name in task_starters(tree)}
+    texts = {path: text for path, text in daemon_source().items() if MAY_START.search(text)}
+    found = {f"{path}:{x}" for path, text in texts.items() for x in task_starters(ast.parse(text))}
     assert found - {"mdcluster/scheduling/tasks.py:_start"} == STARTED_WITHOUT_HELPER.keys(), (
         "start a task with mdcluster/scheduling/tasks.py, or list here who sees its exception"
     )

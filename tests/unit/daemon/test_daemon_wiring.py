@@ -22,11 +22,14 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import cache, partial, reduce
 
+import pytest
+
 from mdcluster.daemon import startup
 from mdcluster.members.disks.member_disks import MemberDisks
 from mdcluster.members.ownership import OwnerCheck
 from mdcluster.runtime.effects.header_poll import HeaderPoller
 from tests.support.assembled_daemon import DRIVERS, assembled_daemon, daemon_source
+from tests.unit.conventions import syntax
 
 NEVER_PASSED = {
     "the default is the real thing, and only tests replace it": """
@@ -84,17 +87,23 @@ class Default:
         return inspect.signature(self.function).parameters
 
 
-@cache
+@pytest.fixture(scope="module", autouse=True)
+def forget_syntax_trees():
+    yield
+    syntax.forget()
+    calls_and_assignments.cache_clear()
+
+
 def source():
-    """Return the syntax trees by the names of their modules."""
-    paths = ((path.removeprefix("mdcluster/"), tree) for path, tree in daemon_source())
-    return {f"mdcluster/{path[:-3]}".replace("/", "."): tree for path, tree in paths}
+    """Return the texts by the names of their modules."""
+    paths = ((path.removeprefix("mdcluster/"), text) for path, text in daemon_source().items())
+    return {f"mdcluster/{path[:-3]}".replace("/", "."): text for path, text in paths}
 
 
 @cache
 def function_types():
     """Return `Callable` and the names of its aliases."""
-    lines = (line for tree in source().values() for line in tree.body)
+    lines = (line for text in source().values() for line in syntax.parse(text).body)
     aliases = (x for x in lines if isinstance(x, ast.Assign) and isinstance(x.value, ast.Subscript))
     found = (x.targets[0].id for x in aliases if ast.unparse(x.value.value) == "Callable")
     return {"Callable", *found}
@@ -143,7 +152,8 @@ def defaults_in(module, body, owner=()):
 
 @cache
 def all_defaults():
-    return [one for module, tree in source().items() for one in defaults_in(module, tree.body)]
+    trees = ((module, syntax.parse(text)) for module, text in source().items())
+    return [one for module, tree in trees for one in defaults_in(module, tree.body)]
 
 
 @contextmanager
@@ -185,14 +195,16 @@ async def defaults_used(base, driver):
 def calls_and_assignments():
     """Return the source's calls by the callee's name, and the attributes assigned from outside."""
     calls, assigned = defaultdict(list), set()
-    for module, node in ((name, x) for name, tree in source().items() for x in ast.walk(tree)):
+    found = {name: syntax.nodes(text, ast.Call, ast.Attribute) for name, text in source().items()}
+    for module, node in ((name, x) for name, nodes in found.items() for x in nodes):
         if isinstance(node, ast.Call):
             callee, *args = node.func, *node.args
             if getattr(callee, "id", "") == "partial":
                 callee, *args = args
             words = {word.arg: word.value for word in node.keywords}
-            calls[ast.unparse(callee).rpartition(".")[2]].append((module, callee, args, words))
-        elif isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store):
+            name = getattr(callee, "attr", None) or getattr(callee, "id", None)
+            calls[name].append((module, callee, args, words))
+        elif isinstance(node.ctx, ast.Store):
             is_own = getattr(node.value, "id", "") == "self"
             assigned.update(() if is_own else [node.attr])
     return calls, assigned

@@ -21,6 +21,7 @@ from mdcluster.md.kernel.selftest.record import (
 )
 from mdcluster.md.kernel.selftest.start_trial import GATE_MODULES, KernelStartTrial
 from mdcluster.md.results import DriverError
+from tests.unit.limits import LIMIT_S
 from tests.unit.md.driver_suite import array, wait_until
 
 PASS, FAULT = SelfTestRecord(running_kernel(), None), SelfTestRecord(running_kernel(), "it slips")
@@ -117,10 +118,11 @@ async def test_a_fault_lasts_until_a_test_by_hand_passes(host):
     [("echo too slow", "too slow"), ("kill -9 $$", "code -9"), ("exec sleep 60", "took over")],
 )
 async def test_a_test_that_does_not_finish_is_repeated(host, monkeypatch, script, why):
-    monkeypatch.setattr(module, "TEST_LIMIT_S", 0.2)
+    monkeypatch.setattr(module, "TEST_LIMIT_S", 0.05 if why == "took over" else LIMIT_S)
     host.let_test(script)
     fitness = host.start_daemon()
     await wait_until(lambda: why in (fitness.problem or ""))
+    monkeypatch.setattr(module, "TEST_LIMIT_S", LIMIT_S)
     host.let_test("exit 0")  # This pass counts although nothing is stored.
     await wait_until(lambda: fitness.problem is None)
 

@@ -74,13 +74,13 @@ def test_windows_add_up(ends: list[int], sectors: int) -> None:
     assert windows_copied(ends) == sectors
 
 
-def test_the_longest_write_is_not_a_read() -> None:
-    tally = DemoTally()
-    now_s = time.monotonic()
+def test_the_longest_write_is_not_a_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    tally, now_s = DemoTally(), 100
+    monkeypatch.setattr(time, "monotonic", lambda: now_s)
     tally.record_latency(now_s - 5, "read of block 1 on a")
     tally.record_latency(now_s - 2, "write of block 2 on a")
     tally.record_latency(now_s - 1, "write of block 3 on a")
-    assert 2000 <= tally.longest_write_ms < 5000 <= tally.longest_ms
+    assert (tally.longest_write_ms, tally.longest_ms) == (2000, 5000)
     assert tally.longest_request.startswith("read")
 
 

@@ -1,6 +1,7 @@
 """Base class of every driver's `Lab`: a write gate, reported failures and access to the members."""
 
 import asyncio
+import os
 from pathlib import Path
 
 from mdcluster.core.model.array import ArrayState
@@ -87,9 +88,8 @@ class DriverLab[D: Driver]:
         return [failed for failed, _ in self._failures]
 
     def _get(self, device: DeviceId, offset: int, length: int) -> bytes:
-        with self.image(device).open("rb") as file:
-            file.seek(offset)
-            return file.read(length)
+        with self.image(device).open("rb", buffering=0) as file:
+            return os.pread(file.fileno(), length, offset)
 
     def _put(self, device: DeviceId, offset: int, data: bytes) -> None:
         with self.image(device).open("r+b") as file:

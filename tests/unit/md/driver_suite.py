@@ -27,7 +27,7 @@ from mdcluster.md.driver import Driver
 from mdcluster.md.raid import Geometry, geometry_of
 from mdcluster.md.results import DriverError
 from mdcluster.write_gate import WriteGateClosedError
-from tests.unit.limits import LIMIT_S
+from tests.unit.limits import LIMIT_S, until
 from tests.unit.variants import extended_except
 
 ARRAY = ArrayId("0f4c1c63-2a1e-4e0e-9d0a-6b1c7e5a1d20")
@@ -149,9 +149,7 @@ def array(level: int = 1, disks: int = 2, chunk_sectors: int = 128) -> ArrayStat
 
 async def wait_until(condition: Callable[[], bool]) -> None:
     """Poll until `condition` is true. Raise TimeoutError after `TIMEOUT_S`."""
-    async with asyncio.timeout(TIMEOUT_S):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
+    await until(condition)
 
 
 async def fail_and_remove(lab: Lab, member: DeviceId) -> None:

@@ -9,11 +9,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from tests.unit.limits import pauses_s
 from tests.unit.md.driver_suite import TIMEOUT_S
 from tests.unit.md.trace_player import Player, TraceLine, decode_lines
 
 TRACES: Final = Path(__file__).parent / "traces"
-POLL_S: Final = 0.001
 KERNEL_VERSIONS: Final = ("6.1", "6.12")
 """The Linux versions on which traces were recorded."""
 
@@ -70,9 +70,11 @@ async def replay(player: Player, trace: Iterable[TraceLine], limit_s: float = TI
             look: Callable[[], TraceLine], wanted: TraceLine = wanted, early: bool = early
         ) -> None:
             # Counted polls, unlike a deadline, give a starved process as many turns as any other.
-            for _ in range(round(limit_s / POLL_S)):
-                await asyncio.sleep(POLL_S)  # A call in the background has yet to begin.
-                if _comparable(look(), early) == wanted:
+            left_s = limit_s
+            for pause_s in pauses_s():
+                await asyncio.sleep(pause_s)  # A call in the background has yet to begin.
+                left_s -= pause_s
+                if _comparable(look(), early) == wanted or left_s <= 0:
                     return
 
         played = _comparable(await player.step(line.do, reached), early)

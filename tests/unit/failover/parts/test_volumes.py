@@ -15,6 +15,7 @@ from mdcluster.failover.parts import volumes as module
 from mdcluster.failover.parts.part import PartError
 from mdcluster.failover.parts.volumes import Volumes, VolumeUse
 from tests.support.mapper_host import LVM, SETUP, MapperHost
+from tests.unit.limits import until
 
 SPEC = Spec((VolumeSpec("data"),), layers=(LVM,), libvirt=True)
 PLAIN = "-wi", 8, "linear"
@@ -114,12 +115,6 @@ class LvmHost(MapperHost):
     @property
     def is_locked(self):
         return self.host.lvm_locks.holds("my-vg")
-
-
-async def until(is_reached):
-    async with asyncio.timeout(30):
-        while not is_reached():  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
 
 
 @pytest.fixture

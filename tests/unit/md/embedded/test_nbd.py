@@ -470,7 +470,7 @@ async def test_the_client_survives_strange_servers(tmp_path: Path, greeting: byt
 
     async with await asyncio.start_unix_server(serve, tmp_path / "s"):
         with pytest.raises(NbdConnectError):
-            await NbdClient.connect(tmp_path / "s", timeout_s=5)
+            await NbdClient.connect(tmp_path / "s", timeout_s=LIMIT_S)
 
 
 # --- The NBD handshake ----------------------------------------------------------------------

@@ -43,7 +43,8 @@ class EventsProcess:
     def end(self, limit_s: float = LIMIT_S) -> tuple[int, str]:
         assert self.process.stderr is not None
         code = self.process.wait(limit_s)
-        return code, self.process.stderr.read().decode()
+        with self.process:
+            return code, self.process.stderr.read().decode()
 
 
 @pytest.fixture

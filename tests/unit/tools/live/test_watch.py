@@ -421,7 +421,8 @@ class WatchProcess:
         self.process.send_signal(signal.SIGINT)
         code = self.process.wait(LIMIT_S)
         assert self.process.stderr is not None
-        return code, self.process.stderr.read()
+        with self.process:
+            return code, self.process.stderr.read()
 
 
 def test_a_pipe_gets_a_snapshot_for_each_change(path: Path) -> None:

@@ -1,6 +1,5 @@
 """Passing commands for local arrays on to mdadm, faked by a script that records its arguments."""
 
-import json
 import os
 import shlex
 import subprocess
@@ -10,37 +9,29 @@ from pathlib import Path
 import pytest
 
 from mdcluster.host import mdadmconf
+from mdcluster.tools import mdcadm
 from mdcluster.tools.mdadm import passthrough
 from tests.unit.control.fake import FakeDaemon, canned_handler
 from tests.unit.control.samples import ARRAYS
 from tests.unit.limits import LIMIT_S
 from tests.unit.metadata import images
 
-RUN = """
-import os, sys
-from mdcluster.tools import mdcadm
-from mdcluster.host import mdadmconf
-from mdcluster.tools.mdadm import passthrough
-root = sys.argv[1]
-passthrough.SYS = root + "/sys"
-mdadmconf.FILES = (root + "/mdadm.conf",)
-passthrough._kernel_name = lambda path: os.path.basename(os.path.realpath(root + path)) \\
-    if os.path.exists(root + path) else ""
-passthrough._member_paths = lambda kernel: [root + "/member"] if kernel == "md8" else []
-sys.exit(mdcadm.main(sys.argv[2:]))
+SCRIPT = """#!/bin/sh
+printf '%s\\n' "$@" >{path}
+exit 7
 """
-SCRIPT = f"""#!{sys.executable} -S
-import json, sys
-json.dump(sys.argv[1:], open({{path!r}}, "w"))
-sys.exit(7)
-"""
+
+
+def run_and_exit(program: str, words: list[str], env: dict[str, str]) -> None:
+    """Stand in for `os.execvpe`, which would replace the tests' own process."""
+    sys.exit(subprocess.run(words, executable=program, env=env, check=False).returncode)
 
 
 class FakeHost:
     """A fake host with the local arrays md127 and md8, and the cluster array md_data."""
 
-    def __init__(self, root: Path) -> None:
-        self.root = root
+    def __init__(self, root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+        self.root, self._capsys = root, capsys
         self.socket = root / "control.sock"
         self.mdadm_args_file = root / "words"
         program = root / "mdadm"
@@ -63,28 +54,39 @@ class FakeHost:
         """Run `mdcadm`. Return its exit code, its stderr, and mdadm's arguments or None."""
         self.mdadm_args_file.unlink(missing_ok=True)
         words = shlex.split(line.replace("@", str(self.root)))
-        done = subprocess.run(
-            [sys.executable, "-c", RUN, str(self.root), *words],
-            env={
-                **os.environ,
-                "MDCADM_MDADM": str(self.root / "mdadm"),
-                "MDCLUSTER_SOCKET": str(self.socket),
-                **env,
-            },
-            capture_output=True,
-            text=True,
-            timeout=LIMIT_S,
-            check=False,
-        )
-        handed = (
-            json.loads(self.mdadm_args_file.read_text()) if self.mdadm_args_file.exists() else None
-        )
-        return done.returncode, done.stderr, handed
+        with pytest.MonkeyPatch.context() as patch:
+            for name, value in (self.env | env).items():
+                patch.setenv(name, value)
+            patch.setattr(os, "execvpe", run_and_exit)
+            patch.setattr(mdadmconf, "FILES", (f"{self.root}/mdadm.conf",))
+            patch.setattr(passthrough, "SYS", f"{self.root}/sys")
+            patch.setattr(passthrough, "_kernel_name", self._kernel_name)
+            patch.setattr(passthrough, "_member_paths", self._member_paths)
+            try:
+                code = mdcadm.main(words)
+            except SystemExit as end:
+                code = end.code
+        return code, self._capsys.readouterr().err, self.handed_words()
+
+    @property
+    def env(self) -> dict[str, str]:
+        return {"MDCADM_MDADM": str(self.root / "mdadm"), "MDCLUSTER_SOCKET": str(self.socket)}
+
+    def handed_words(self) -> list[str] | None:
+        file = self.mdadm_args_file
+        return file.read_text().splitlines() if file.exists() else None
+
+    def _kernel_name(self, path: str) -> str:
+        device = Path(f"{self.root}{path}")
+        return device.resolve().name if device.exists() else ""
+
+    def _member_paths(self, kernel: str) -> list[str]:
+        return [f"{self.root}/member"] if kernel == "md8" else []
 
 
 @pytest.fixture
-def host(tmp_path: Path) -> FakeHost:
-    return FakeHost(tmp_path)
+def host(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> FakeHost:
+    return FakeHost(tmp_path, capsys)
 
 
 PASSED_TO_MDADM = [
@@ -139,7 +141,12 @@ NO_ARRAY_REPLIES = {
 }
 
 
-@pytest.mark.extended
+def test_mdadm_replaces_the_process(host: FakeHost) -> None:
+    command = [sys.executable, "-m", "mdcluster.tools.mdcadm", "--detail-platform"]
+    done = subprocess.run(command, env=os.environ | host.env, timeout=LIMIT_S, check=False)
+    assert (done.returncode, host.handed_words()) == (7, ["--detail-platform"])
+
+
 def test_commands_for_local_arrays_go_to_mdadm_unchanged(host: FakeHost) -> None:
     (host.root / "mdadm.conf").write_text("ARRAY /dev/md9 UUID=1\n")
     with FakeDaemon(host.socket, canned_handler(NO_ARRAY_REPLIES)):
@@ -215,7 +222,6 @@ def test_a_line_of_mdadms_configuration_may_name_an_array_of_the_cluster(host: F
     assert (code, words) == (1, None) and "there is no array" in err
 
 
-@pytest.mark.extended
 def test_without_a_daemon_only_clearly_local_commands_go_to_mdadm(host: FakeHost) -> None:
     for line in PASSED_TO_MDADM:
         assert host.run(line)[2] is not None, line

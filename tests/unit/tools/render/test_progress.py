@@ -144,7 +144,8 @@ def test_a_pipe_gets_lines(sync: FakeRecovery, path: Path) -> None:
     assert "recovery = 50.0%" in line and line.startswith("mdcadm: /dev/md/r: [==========>")
     sync.finish()
     assert process.wait(LIMIT_S) == 0
-    assert process.stderr.read() == ""
+    with process:
+        assert process.stderr.read() == ""
 
 
 @pytest.mark.extended
