@@ -18,6 +18,7 @@ from mdcluster.failover.model.records import Job, Spec, VolumeSpec, json_line
 from mdcluster.failover.parts import address, users
 from tests.support.failover_host import DB_GROUP, MOUNT_LINE
 from tests.support.failover_rig import PROGRAMS, SPEC, STOP_STEPS, SYSTEMD, running_rig, until
+from tests.unit.limits import LIMIT_S
 
 NESTED_LINE = "31 1 9:513 / /srv/data/logs rw - ext4 /dev/md_logs rw\n"
 
@@ -50,7 +51,9 @@ async def pass_time_until(rig, reached):
         rig.renew()
         return reached()
 
-    await until(tick)
+    async with asyncio.timeout(LIMIT_S):
+        while not tick():  # noqa: ASYNC110 - the growing pauses of `until` would slow the clock
+            await asyncio.sleep(0.001)
 
 
 async def ask(rig, question):
