@@ -39,7 +39,7 @@ from mdcluster.md.kernel.linux.sysfs import SYS, external_arrays
 from mdcluster.runtime.journal.store import JOURNAL
 from mdcluster.version import VERSION
 
-PREVIOUS_RELEASE: Final = "0.9"
+PREVIOUS_RELEASE: Final = "0.10"
 ANSWER_TIMEOUT_S: Final = 3.0
 OVERRIDE_ENV: Final = "MDCLUSTER_FORCE_UPGRADE"
 

@@ -19,6 +19,7 @@ RELEASES = {
     "a8d0b702": ("0.7.0", 7),
     "4af4c283": ("0.8.0", 8),
     "f248598c": ("0.9.0", 9),
+    "4fb6613c": ("0.10.0", 10),
 }
 """The reported version and the feature level of each release, by git commit."""
 PREVIOUS = list(RELEASES)[-1]

@@ -35,6 +35,7 @@ FIXTURES = Path(__file__).parents[1] / "fixtures"
         *(pytest.param(x, marks=pytest.mark.soak) for x in ("fc30869", "aeb0b32d", "a8d0b702")),
         "4af4c283",
         "f248598c",
+        "4fb6613c",
     ]
 )
 def recorded(request, tmp_path):

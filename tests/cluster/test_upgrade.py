@@ -124,7 +124,7 @@ def run_everyday_commands(cluster, python, name):
         mdcadm(verb, "/dev/md/new")
 
 
-@pytest.mark.parametrize("commit", released.marked("bb6213a", "4af4c283"))
+@pytest.mark.parametrize("commit", released.marked("bb6213a", "f248598c"))
 def test_all_daemons_die_in_a_resync_and_two_of_three_are_upgraded(tmp_path, commit):
     with OldCluster(tmp_path, commit) as cluster:
         cluster.start_with_arrays()
@@ -155,7 +155,7 @@ def test_all_daemons_die_in_a_resync_and_two_of_three_are_upgraded(tmp_path, com
 
 @pytest.mark.extended
 def test_a_forgotten_daemon_of_an_older_release_is_refused_and_no_second_writer(tmp_path):
-    with OldCluster(tmp_path, "4af4c283") as cluster:
+    with OldCluster(tmp_path, "f248598c") as cluster:
         cluster.start_with_arrays()
         cluster.make_writer(cluster.old, "c")
         first, second, forgotten = cluster.daemons.values()

@@ -29,7 +29,7 @@ def until_stored(cluster, level):
     )
 
 
-@pytest.mark.parametrize("commit", released.marked("bb6213a", "4af4c283", released.PREVIOUS))
+@pytest.mark.parametrize("commit", released.marked("bb6213a", "f248598c", released.PREVIOUS))
 def test_only_the_previous_release_may_be_replaced_while_it_runs(tmp_path, commit):
     _, level = released.RELEASES[commit]
     with MixedCluster(tmp_path, 2) as cluster:

@@ -109,9 +109,4 @@ class Intended(NamedTuple):
     reason: str  # a sentence of CHANGELOG.md
 
 
-INTENDED: list[Intended] = [
-    Intended(
-        r"\w+: --grow r --size=(4M|2048|8M): .*",
-        "Without it, or a confirmation on a terminal, a shrink is refused.",
-    ),
-]
+INTENDED: list[Intended] = []

@@ -139,7 +139,7 @@ def test_rolling_upgrade_under_a_mounted_array(lab):  # noqa: PLR0915
 
 @pytest.mark.kernel("6.12")
 @pytest.mark.parametrize(
-    ("commit", "witness"), [("bb6213a", False), ("4af4c283", False), ("4af4c283", True)]
+    ("commit", "witness"), [("bb6213a", False), ("f248598c", False), ("f248598c", True)]
 )
 def test_all_daemons_die_in_a_resync_and_one_node_is_upgraded_late(lab, commit, witness):
     """The new daemons take over the old ones' arrays, and fence the host that has no daemon."""

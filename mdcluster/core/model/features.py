@@ -13,9 +13,9 @@ from dataclasses import field, fields, is_dataclass
 
 FIRST_FEATURE_LEVEL = 2
 """The feature level of the first release, whose records every later release can read."""
-FLOOR_FEATURE_LEVEL = 9
+FLOOR_FEATURE_LEVEL = 10
 """The feature level of the previous release, and the lowest that this program offers to a peer."""
-MAX_FEATURE_LEVEL = 10
+MAX_FEATURE_LEVEL = 11
 """The highest feature level that this program supports."""
 
 

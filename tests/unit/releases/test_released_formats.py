@@ -46,6 +46,7 @@ LEVELS = {
     "level-9": 9,
     "f248598c": 9,
     "level-10": 10,
+    "4fb6613c": 10,
 }
 
 
@@ -81,7 +82,7 @@ def test_everything_that_a_release_stored_opens(release, tmp_path):
     assert read_takeover_file(tmp_path / "notes") == TakeoverFile("array", 24, False, members)
 
 
-@pytest.mark.parametrize("release", ["bb6213a", "fc30869", "4af4c283"])
+@pytest.mark.parametrize("release", ["bb6213a", "fc30869", "f248598c"])
 def test_a_journal_gets_the_floors_format_with_its_next_entry_and_keeps_its_level(
     tmp_path, release
 ):

@@ -47,6 +47,7 @@ FORMATS["0.9.0"] = FORMATS["0.8.0"] | {"feature level": 9, "records": "ffe005ffa
 FORMATS["0.9.0"]["guest-bundles"] = 1
 FORMATS["0.10.0"] = FORMATS["0.9.0"] | {"feature level": 10, "records": "1cb1cc023a4d", "notes": 3}
 FORMATS["0.10.0"] |= {"quorum-disk": 2, "guest-area": 1, "guest-bundles": 2, "sealed-bundle": 2}
+FORMATS["0.11.0"] = FORMATS["0.10.0"] | {"feature level": 11}
 """The formats of each version. Never edit a released version's row. Add a new row instead."""
 
 
