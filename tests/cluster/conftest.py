@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from tests.cluster.support import delays
+from tests.cluster.support import delays, fork_server
 from tests.cluster.support.admin import Admin
 from tests.cluster.support.arrays import forget_all_arrays
 from tests.cluster.support.mirror import Mirror, MirrorRig
@@ -19,7 +19,8 @@ pytest.register_assert_rewrite(
 
 
 def pytest_configure():
-    # This runs before the workers start, which inherit the seed.
+    # These run before the workers start, which inherit the choices.
+    fork_server.share_with_children()
     delays.choose_seed()
 
 

@@ -253,7 +253,6 @@ def test_an_established_array_restarts_on_its_overwritten_last_copy(tmp_path):
 )
 def test_a_late_commit_starts_no_disk_that_has_lost_its_nonce(tmp_path, verb, lost_count):
     """A refused retry removes a dead writer's nonces, and its entry is committed after all."""
-    # With short leases, the next writer could start the array before the disks are rewritten.
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
         paths = filled_plain_array(cluster).paths

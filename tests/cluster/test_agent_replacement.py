@@ -26,8 +26,7 @@ def old_python(tmp_path_factory):
 
 @pytest.fixture
 def cluster(tmp_path):
-    # The service lease is a little shorter than this delay.
-    with Failover(tmp_path, fence_delay_ms=6500) as cluster:
+    with Failover(tmp_path) as cluster:
         cluster.program.write_text(PROLOGUE + cluster.program.read_text())
         cluster.start_all()
         cluster.command("--failover", "r", "--prefer=a,b,c")

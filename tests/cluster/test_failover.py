@@ -127,7 +127,8 @@ def test_a_running_failover_changes_and_survives_kills_in_the_middle(tmp_path):
 
 
 def test_programs_that_fail(tmp_path):
-    with Failover(tmp_path, timeout_ms=2000) as cluster:
+    # The pauses between the tries are multiples of `retry_max_ms`.
+    with Failover(tmp_path, timeout_ms=2000, timing="[timing]\nretry_max_ms = 500") as cluster:
         cluster.start_all()
         cluster.program.chmod(0o644)
         assert "not an executable file" in refusal(cluster, "c", "--failover", "r")

@@ -19,6 +19,7 @@ from tests.cluster.support.images import (
     superblock,
 )
 from tests.cluster.support.traced import (
+    CHECKPOINTS,
     FULL_SPEED,
     PACED,
     SLOW_COPY_MS,
@@ -29,7 +30,7 @@ from tests.cluster.support.traced import (
     late_copies,
     trace_positions,
 )
-from tests.cluster.support.workload import Workload, verify_everywhere, write_now
+from tests.cluster.support.workload import RACING_PAUSE_S, Workload, verify_everywhere, write_now
 
 pytestmark = pytest.mark.cluster
 
@@ -49,7 +50,7 @@ LATE_MS = 100
 )
 def test_writer_frozen_between_check_and_write(tmp_path: Path, settings: str, rounds: int) -> None:
     rng = random.Random(settings)
-    with TracedCluster(tmp_path, settings=settings) as cluster:
+    with TracedCluster(tmp_path, settings=settings + CHECKPOINTS) as cluster:
         for name in cluster.daemons:
             if settings == FULL_SPEED:
                 (cluster.traced(name).faults / "slow-copy").write_text(str(SLOW_COPY_MS))
@@ -78,7 +79,7 @@ def one_round(cluster: TracedCluster, number: int, rng: random.Random) -> None:
     first, last = (Block(n, len(daemons)) for n in (0, size * 512 // BLOCK_BYTES - 1))
     blocks = [block for block in blocks if block.number not in (first.number, last.number)]
     sockets = cluster.sockets(array)
-    with Workload(sockets, blocks, number) as load:
+    with Workload(sockets, blocks, number, pause_s=RACING_PAUSE_S) as load:
         moment = windows * WINDOW_SECTORS
         cluster.until(lambda: any(mark.exists() for mark in held), "the resync waits")
         old = next(one for one, mark in zip(daemons, held, strict=True) if mark.exists())

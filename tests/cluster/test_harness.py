@@ -64,7 +64,7 @@ def test_delayed_daemons_pause_and_a_frozen_one_stays_frozen(tmp_path, monkeypat
         frozen.until_text("slept")
         frozen.freeze()
         cluster.writer_among(daemon for daemon in cluster.live_daemons if daemon is not frozen)
-        assert os.waitid(os.P_PID, frozen.pid, os.WSTOPPED | os.WNOWAIT | os.WNOHANG)
+        assert frozen.is_frozen()
         frozen.thaw()
         cluster.writer()
 

@@ -9,6 +9,7 @@ import pytest
 from tests.blocks import BLOCK_BYTES, scattered_blocks
 from tests.cluster.support.images import assert_has_writes, assert_identical, fill_with_noise
 from tests.cluster.support.traced import (
+    CHECKPOINTS,
     FULL_SPEED,
     PACED,
     SLOW_COPY_MS,
@@ -17,7 +18,7 @@ from tests.cluster.support.traced import (
     assert_one_open_write_gate,
     trace_positions,
 )
-from tests.cluster.support.workload import Workload, verify_everywhere
+from tests.cluster.support.workload import RACING_PAUSE_S, Workload, verify_everywhere
 
 pytestmark = pytest.mark.cluster
 
@@ -37,7 +38,7 @@ WINDOW_S = 0.06
 def test_writer_killed_in_mid_resync(tmp_path: Path, settings: str, rounds: int) -> None:
     """A paced resync suspends one window at a time. At full speed, it announces a window ahead."""
     rng = random.Random(settings)
-    with TracedCluster(tmp_path, settings=settings) as cluster:
+    with TracedCluster(tmp_path, settings=settings + CHECKPOINTS) as cluster:
         for name in cluster.daemons:
             if settings == FULL_SPEED:
                 (cluster.traced(name).faults / "slow-copy").write_text(str(SLOW_COPY_MS))
@@ -59,7 +60,7 @@ def one_round(cluster: TracedCluster, number: int, rng: random.Random) -> None:
     size = made.size_sectors
     blocks = scattered_blocks(240, size * 512 // BLOCK_BYTES, len(daemons), number)
     sockets = cluster.sockets(array)
-    with Workload(sockets, blocks, number) as load:
+    with Workload(sockets, blocks, number, pause_s=RACING_PAUSE_S) as load:
         moment = rng.randrange(size)
         writer = cluster.until_synced_to(array, moment)
         time.sleep(rng.uniform(0, WINDOW_S))  # Kill at a random point within a window.

@@ -237,7 +237,7 @@ def test_work_on_a_drained_node_is_maintenance_until_it_is_undrained(tmp_path):
 
         cluster.command("--undrain", "b")
         assert "b cannot read" in problems_at(cluster, "a")
-        # The code is 2 for a moment if a stall of the machine has ended the writer's short lease.
+        # The code is 2 for a moment if a stall of the machine has ended the writer's lease.
         cluster.until(
             lambda: mdcadm(cluster, "a", "--cluster", "--test").returncode == 1, "it is degraded"
         )

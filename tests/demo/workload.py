@@ -12,7 +12,12 @@ from typing import Final
 
 from tests.blocks import BLOCK_BYTES, NOISE_PREFIX, Block, scattered_blocks
 from tests.cluster.support.images import SECTOR_BYTES, assert_has_writes, differences, superblock
-from tests.cluster.support.workload import Workload, WorkloadStats, verify_everywhere
+from tests.cluster.support.workload import (
+    RACING_PAUSE_S,
+    Workload,
+    WorkloadStats,
+    verify_everywhere,
+)
 from tests.demo.errors import check
 
 BLOCKS: Final = 600
@@ -55,7 +60,9 @@ class Clients:
         """Return a context manager that runs clients on these blocks, and raises their errors."""
         tally = DemoTally()
         self._tallies.append(tally)
-        return Workload(self._sockets, blocks, writers=WRITERS_PER_NODE, stats=tally)
+        return Workload(
+            self._sockets, blocks, writers=WRITERS_PER_NODE, pause_s=RACING_PAUSE_S, stats=tally
+        )
 
     def verify(self) -> int:
         """Verify every block on every node, and return the number of reads."""

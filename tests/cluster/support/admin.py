@@ -66,7 +66,7 @@ class Admin:
             self.cluster.until(lambda d=daemon: self._shows(d.name, health), f"all say {health}")
 
     def until_degraded(self, node):
-        """Return the report of `--cluster --test`. A stall of the machine can end a short lease,
+        """Return the report of `--cluster --test`. A stall of the machine can end a lease,
         and the cluster is then blocked for a moment."""
 
         def report():

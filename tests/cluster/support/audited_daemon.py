@@ -18,6 +18,7 @@ from mdcluster.control.json_records import to_json
 from mdcluster.daemon import main
 from mdcluster.daemon.trials.finder import FactFinder
 from mdcluster.fence import provider
+from mdcluster.handlers.failover.launcher import Launcher
 from mdcluster.mesh.mesh import Mesh
 from tests.cluster.support.faulty_daemon_env import FAULTS_ENV_VAR
 
@@ -90,6 +91,7 @@ def received(self, session, frame, plain=Mesh.received):
 if __name__ == "__main__":
     sys.dont_write_bytecode = True
     FactFinder.facts, Mesh.received = facts, received
+    Launcher._launch = Launcher.launch_as_shipped  # The audit must see how an agent starts.
     os.pwrite, os.pwritev = recording_writes(os.pwrite), recording_writes(os.pwritev)
     provider.RESTART_GRACE_MS = 0  # No killed daemon comes back, so a fence need not wait for it.
     sys.addaudithook(audit)

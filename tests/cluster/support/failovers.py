@@ -21,21 +21,17 @@ SETTINGS = """
 start_program = "{program}"
 stop_program = "{program}"
 timeout_ms = {timeout_ms}
-[timing]
-retry_max_ms = 100
-fence_delay_ms = {fence_delay_ms}
+{timing}
 """
 
 
 class Failover(Cluster):
-    def __init__(self, base, timeout_ms=60_000, fence_delay_ms=3000):
+    def __init__(self, base, timeout_ms=60_000, timing=""):
         self.program = base / "service"
         self.program.write_text(PROGRAM)
         self.program.chmod(0o755)
         (base / "running").mkdir()
-        settings = SETTINGS.format(
-            program=self.program, timeout_ms=timeout_ms, fence_delay_ms=fence_delay_ms
-        )
+        settings = SETTINGS.format(program=self.program, timeout_ms=timeout_ms, timing=timing)
         super().__init__(base, settings=settings)
 
     def __exit__(self, *error):

@@ -1,129 +1,124 @@
-"""Servers that start daemons and tools by forking a process that has imported their modules.
+"""Starts daemons, agents and tools by forking a server that has imported their modules.
 
 The imports take most of a short-lived program's CPU time. A forked program runs the same module as
-`python -m` does, with its own arguments and environment, and becomes a child of the caller.
+`python -m` does, with its own arguments and environment. It is no child of the caller.
+
+All processes of a test run share the servers: one for daemons and one for tools, of each release.
+A server starts on first use, and ends with the run. Its code is in `fork_server_main.py`.
 """
 
-import ctypes
-import gc
-import importlib
+import atexit
+import fcntl
+import hashlib
 import json
 import os
-import runpy
 import select
+import shutil
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
-from functools import cache
+import weakref
 from pathlib import Path
 
 from mdcluster.host import linux_calls
-from tests.cluster.support import delays
 from tests.timings import TIMEOUT_S
 
 REPOSITORY = Path(__file__).parents[3]
-DAEMON_MODULES = (
-    "encodings.idna",
-    "mdcluster.daemon.main",
-    "mdcluster.daemon.service",
-    "mdcluster.md.embedded.driver",
-)
-TOOL_MODULES = (
-    "mdcluster.tools.mdcadm",
-    "mdcluster.tools.commands.changes",
-    "mdcluster.tools.commands.reports",
-)
-PR_SET_CHILD_SUBREAPER = 36
-MESSAGE_MAX_BYTES = 1 << 17
-
-_lock = threading.Lock()
+ENV_VAR = "MDCLUSTER_TEST_FORK_SERVERS"
+"""Holds the PID of the run's first process and, after a colon, the folder of the sockets."""
 
 
 class ForkedProcess:
-    """The part of `subprocess.Popen` that the harness uses."""
+    """The part of `subprocess.Popen` that the tests use. The PID is not reused before `poll` has
+    returned the exit code."""
 
-    def __init__(self, pid, stderr):
-        self.pid, self.stderr, self.returncode = pid, stderr, None
-        self._reaping = threading.Lock()
+    def __init__(self, connection):
+        self.stdout = self.stderr = None
+        self._connection, self._lock = connection, threading.Lock()
+        self._numbers = []  # The server sends the PID, and later the exit code.
+        weakref.finalize(self, connection.close)
+
+    def _has_received(self, count, timeout_s):
+        readable = select.poll()
+        readable.register(self._connection, select.POLLIN)
+        while len(self._numbers) < count and readable.poll(timeout_s * 1000):
+            with self._lock:
+                if len(self._numbers) < 2 and readable.poll(0):
+                    self._numbers.append(int(self._connection.recv(32)))
+                if len(self._numbers) == 2:
+                    self._connection.shutdown(socket.SHUT_RDWR)
+        return len(self._numbers) >= count
+
+    @property
+    def pid(self):
+        assert self._has_received(1, TIMEOUT_S), "the fork server does not answer"
+        return self._numbers[0]
+
+    @property
+    def returncode(self):
+        return self._numbers[1] if len(self._numbers) == 2 else None
 
     def poll(self):
-        with self._reaping:
-            if self.returncode is None:
-                pid, status = os.waitpid(self.pid, os.WNOHANG)
-                self.returncode = os.waitstatus_to_exitcode(status) if pid else None
+        self._has_received(2, 0)
         return self.returncode
 
-    def wait(self, timeout):
-        with self._reaping:
-            if self.returncode is not None:
-                return self.returncode
-            handle = open(linux_calls.pidfd_open(self.pid), "rb")  # noqa: SIM115
-        with handle, select.epoll() as ended:
-            ended.register(handle, select.EPOLLIN)
-            if not ended.poll(timeout):
-                raise subprocess.TimeoutExpired(str(self.pid), timeout)
-        return self.poll()
+    def wait(self, timeout=TIMEOUT_S):
+        if not self._has_received(2, timeout):
+            raise subprocess.TimeoutExpired(str(self.pid), timeout)
+        return self.returncode
+
+    def send_signal(self, number):
+        if self.poll() is None:
+            os.kill(self.pid, number)
+
+    def kill(self):
+        self.send_signal(signal.SIGKILL)
+
+
+def share_with_children():
+    """Let this process and its later children use the same servers. Return the value of ENV_VAR."""
+    if ENV_VAR not in os.environ:
+        folder = tempfile.mkdtemp(prefix="forks-")
+        atexit.register(shutil.rmtree, folder, ignore_errors=True)
+        os.environ[ENV_VAR] = f"{os.getpid()}:{folder}"
+    return os.environ[ENV_VAR]
 
 
 def start(command):
     """Run `command` with a pipe as its stderr. Only `[env A=B ...] python -m|-c ...` is forked."""
-    if not (request := _request_for(command)):
+    if not _request_for(command):
         return execute(command)
     reader, writer = os.pipe()
     try:
-        return ForkedProcess(_fork(request, 1, writer), open(reader, "rb"))
+        process = fork(command, 1, writer)
     finally:
         os.close(writer)
+    process.stderr = open(reader, "rb")  # noqa: SIM115
+    return process
 
 
 def run(command):
     """Like `subprocess.run` with captured text and no input. Fork `command` if `start` would."""
     command = list(map(str, command))
-    if not (request := _request_for(command)):
+    if not _request_for(command):
         options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
         return subprocess.run(command, timeout=TIMEOUT_S, check=False, **options)
     with open(linux_calls.memfd_create("out")) as out, open(linux_calls.memfd_create("err")) as err:
-        process = ForkedProcess(_fork(request, out.fileno(), err.fileno()), None)
+        process = fork(command, out.fileno(), err.fileno())
         try:
-            code = process.wait(TIMEOUT_S)
+            code = process.wait()
         except subprocess.TimeoutExpired:
             err.seek(0)
             raise subprocess.TimeoutExpired(command, TIMEOUT_S, stderr=err.read()) from None
         finally:
-            if process.poll() is None:
-                os.kill(process.pid, signal.SIGKILL)
-                process.wait(TIMEOUT_S)
+            process.kill()
+            process.wait()
         out.seek(0)
         err.seek(0)
         return subprocess.CompletedProcess(command, code, out.read(), err.read())
-
-
-def _request_for(command):
-    """Return the request that forks `command`, or None if it needs a new program."""
-    words, env = list(command), dict(os.environ)
-    if words[0] == "env":
-        del words[0]
-        while "=" in words[0]:
-            name, _, env[name] = words.pop(0).partition("=")
-    other_code = env.get("PYTHONPATH") not in (os.environ.get("PYTHONPATH"), str(REPOSITORY))
-    if other_code or words[0] != sys.executable or words[1] not in ("-m", "-c"):
-        return None
-    return {"option": words[1], "argv": words[2:], "env": env, "cwd": os.getcwd()}
-
-
-def _fork(request, stdout, stderr):
-    """Return the PID of a new child that writes to these descriptors."""
-    with _lock:
-        server = _server("tool" if request["argv"][0].startswith("mdcluster.tools.") else "daemon")
-        # Adopt orphans only during the fork: the orphans of a killed daemon must still go to init.
-        _adopt_orphans(True)
-        try:
-            socket.send_fds(server, [json.dumps(request).encode()], [stdout, stderr])
-            return int(server.recv(32))
-        finally:
-            _adopt_orphans(False)
 
 
 def execute(command):
@@ -131,76 +126,63 @@ def execute(command):
     return subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE)
 
 
-def _adopt_orphans(on):
-    assert ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, int(on), 0, 0, 0) == 0
+def fork(command, stdout, stderr, *, has_own_session=False):
+    """Start a process that writes to these descriptors. This does not wait for the server."""
+    share_with_children()
+    request = _request_for(command) | {"has_own_session": has_own_session}
+    kind = "tool" if request["argv"][0].startswith("mdcluster.tools.") else "daemon"
+    connection = _connect(kind, request["release"])
+    socket.send_fds(connection, [json.dumps(request).encode()], [stdout, stderr])
+    return ForkedProcess(connection)
 
 
-@cache
-def _server(kind):
-    """Start a fork server once, and return the connection. The server exits with this process."""
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with theirs:
-        subprocess.Popen([sys.executable, "-m", __name__, kind], stdin=theirs, cwd=REPOSITORY)
-    return ours
+def _request_for(command):
+    """Return the request that forks `command`, or None if it needs a new program."""
+    words, env = list(map(str, command)), dict(os.environ)
+    if words[0] == "env":
+        del words[0]
+        while "=" in words[0]:
+            name, _, env[name] = words.pop(0).partition("=")
+    if words[1:3] == ["-P", "-m"]:
+        del words[1]
+    if words[0] != sys.executable or words[1] not in ("-m", "-c"):
+        return None
+    path = env.get("PYTHONPATH", "")
+    release = path if path and Path(path, "mdcluster/daemon").is_dir() else ""
+    if release and not Path(release, "mdcluster/daemon/failover_agent.py").exists():
+        return None  # The server does not know the modules of this release.
+    return {
+        "option": words[1],
+        "argv": words[2:],
+        "env": env,
+        "cwd": os.getcwd(),
+        "release": release,
+    }
 
 
-def _serve(connection):
-    """Fork a child for each request. Only the children return, with their request and outputs."""
-    while True:
-        try:
-            request, descriptors, _, _ = socket.recv_fds(connection, MESSAGE_MAX_BYTES, 2)
-        except KeyboardInterrupt:
-            sys.exit()
-        if not request:
-            sys.exit()
-        reader, writer = os.pipe()
-        if not os.fork():
-            if pid := os.fork():
-                os.write(writer, b"%d" % pid)
-                os._exit(0)
-            os.close(reader)
-            os.close(writer)
-            return json.loads(request), descriptors
-        os.close(writer)
-        os.wait()  # The daemon has now lost its parent, so the test process has adopted it.
-        connection.send(os.read(reader, 32))
-        os.close(reader)
-        for descriptor in descriptors:
-            os.close(descriptor)
+def _connect(kind, release):
+    """Return a connection to the server of `kind`. `release` is the folder of other code, or ''."""
+    owner, folder = share_with_children().split(":", 1)
+    path = f"{folder}/{kind}-{hashlib.sha256(release.encode()).hexdigest()[:12]}"
+    lock = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_SH if os.path.exists(path) else fcntl.LOCK_EX)
+        if not os.path.exists(path):
+            _start_server(path, [kind, owner], release)
+    finally:
+        os.close(lock)
+    connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    connection.connect(path)
+    return connection
 
 
-def _preload(kind):
-    for module in DAEMON_MODULES if kind == "daemon" else TOOL_MODULES:
-        importlib.import_module(module)
-    if kind == "daemon":
-        # Each daemon would otherwise compile the codecs of the levels that it passes through.
-        features = importlib.import_module("mdcluster.core.model.features")
-        for level in (features.FIRST_FEATURE_LEVEL, features.MAX_FEATURE_LEVEL):
-            for module in ("mdcluster.runtime.loop", "mdcluster.runtime.journal.store"):
-                importlib.import_module(module)._codec(level)
-
-
-def main():
-    kind = sys.argv[1]
-    _preload(kind)
-    gc.freeze()
-    with socket.socket(fileno=os.dup(0)) as connection:
-        request, outputs = _serve(connection)
-    for target, source in enumerate((os.open(os.devnull, os.O_RDONLY), *outputs)):
-        os.dup2(source, target)
-        os.close(source)
-    os.chdir(request["cwd"])
-    os.environ.clear()
-    os.environ.update(request["env"])
-    sys.argv = request["argv"]
-    if kind == "daemon" and "--name" in sys.argv:
-        delays.install(sys.argv[sys.argv.index("--name") + 1])
-    if request["option"] == "-c":
-        exec(sys.argv[0], {"__name__": "__main__"})
-    else:
-        sys.modules.pop(sys.argv[0], None)
-        runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
-
-
-if __name__ == "__main__":
-    main()
+def _start_server(path, arguments, release):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+        listener.bind(path)
+        listener.listen(socket.SOMAXCONN)
+        os.posix_spawn(
+            sys.executable,
+            [sys.executable, "-P", "-m", f"{__name__}_main", *arguments],
+            os.environ | {"PYTHONPATH": f"{release or REPOSITORY}:{REPOSITORY}"},
+            file_actions=[(os.POSIX_SPAWN_DUP2, listener.fileno(), 0)],
+        )

@@ -30,6 +30,7 @@ from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Args, NoArgs, NodeArgs, Verb
+from mdcluster.host.processes import stat_fields
 from tests.cluster.support import fork_server
 from tests.cluster.support.ports import free_ports
 from tests.timings import TIMEOUT_S
@@ -37,8 +38,8 @@ from tests.writer_agreement import agreed_writer
 
 RECONNECT_TIMEOUT_S = 5.0
 """How long a client retries a lost daemon. It is short, because only the test restarts daemons."""
-POLL_S = 0.02
-POLL_MAX_S = 0.2
+POLL_S = 0.04
+POLL_MAX_S = 0.5
 DAEMON = (sys.executable, "-m", "mdcluster.daemon.main")
 
 
@@ -55,7 +56,7 @@ class Daemon:
     clusterips: Path
     port: int
     log_lines: list[dict[str, Any]] = field(default_factory=list)
-    process: subprocess.Popen[bytes] | None = None
+    process: subprocess.Popen[bytes] | fork_server.ForkedProcess | None = None
     launch: Callable[[list[str]], Any] = fork_server.start
     _changed: threading.Condition = field(default_factory=threading.Condition)
     _reader: threading.Thread | None = None
@@ -190,7 +191,18 @@ class Daemon:
     def freeze(self) -> None:
         """Send SIGSTOP, and wait until all threads of the daemon have stopped."""
         self.signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WNOWAIT)
+        self.until_frozen()
+
+    def is_frozen(self) -> bool:
+        threads = Path(f"/proc/{self.pid}/task").iterdir()
+        return all(stat_fields(thread)[:1] == ["T"] for thread in threads)
+
+    def until_frozen(self) -> None:
+        end_s = time.monotonic() + TIMEOUT_S
+        while not self.is_frozen():
+            if time.monotonic() > end_s:
+                raise WaitTimeoutError(f"{self.name} did not freeze\n{self.log()}")
+            time.sleep(POLL_S)
 
     def thaw(self) -> None:
         self.signal(signal.SIGCONT)
@@ -285,6 +297,7 @@ class Cluster:
         """Start every node, and wait until they have a writer and have stored the bootstrap."""
         for daemon in self.daemons.values():
             daemon.start()
+        daemon.until_event("writer_changed")  # This is cheaper than polling through the election.
         cluster_uuid = self.writer().status().uuid.encode()
         for daemon in self.live_daemons:
             # A daemon reports an entry before storing it, and may have its own mount namespace.
@@ -306,7 +319,7 @@ class Cluster:
             if waited_s > TIMEOUT_S:
                 raise WaitTimeoutError(f"not within {TIMEOUT_S} s: {what}\n{self.logs()}")
             # Poll less often during a long wait, to leave CPU time for the daemons.
-            time.sleep(min(POLL_S + waited_s / 8, POLL_MAX_S))
+            time.sleep(min(POLL_S + waited_s / 4, POLL_MAX_S))
 
     def logs(self) -> str:
         return "\n".join(daemon.log() for daemon in self.daemons.values())

@@ -23,7 +23,6 @@ class Standbys(Cluster):
 
     def __init__(self, base, settings="", *, agent=False):
         (base / "running").mkdir()
-        settings += "\n[timing]\nretry_max_ms = 100\n"
         super().__init__(base, settings=settings)
         for name, daemon in self.daemons.items():
             (base / f"san-{name}").mkdir()
@@ -31,7 +30,7 @@ class Standbys(Cluster):
             text = daemon.config.read_text().replace(
                 f"'{self.images}'", f"'{self.images}', '{base}/san-{name}'"
             )
-            text += f"[failover]\nstart_program = '{program}'\nstop_program = '{program}'\n"
+            text += f"\n[failover]\nstart_program = '{program}'\nstop_program = '{program}'\n"
             if agent:
                 text += "[fence]\norder = ['agent']\n[fence.agent]\nsettle_ms = 0\n"
                 text += f"command = '{self._script(f'agent-{name}', AGENT)}'\n"

@@ -1,10 +1,8 @@
 """A cluster of daemons with tracing and fault injection, and safety checks on their traces."""
 
 import json
-import os
 import socket
 import sys
-import time
 import uuid
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -28,15 +26,13 @@ from mdcluster.control.verbs import (
 )
 from tests.blocks import BLOCK_BYTES, Block
 from tests.cluster.support.faulty_daemon_env import FAULTS_ENV_VAR
-from tests.cluster.support.harness import POLL_S, TIMEOUT_S, Cluster, Daemon, WaitTimeoutError
+from tests.cluster.support.harness import TIMEOUT_S, Cluster, Daemon
 from tests.cluster.support.images import SECTOR_BYTES, superblock
 
 REPOSITORY = Path(__file__).parents[3]
 WINDOW_KIB = 1024
 WINDOW_SECTORS = 2 * WINDOW_KIB
 FULL_SPEED = f"""
-[timing]
-checkpoint_ms = 200
 [resync]
 window_min_kib = {WINDOW_KIB}
 window_max_kib = {WINDOW_KIB}
@@ -48,6 +44,8 @@ PACED = FULL_SPEED.replace("[resync]", "[resync]\nspeed_max_kib = 16384")
 """Settings for a sync at 16 MiB/s: writes to a window resume before the next one is suspended."""
 VERY_SLOW = FULL_SPEED.replace("[resync]", "[resync]\nspeed_max_kib = 256")
 """Settings for a test that must find a sync still running: 4 s per MiB until `set_sync_speed`."""
+CHECKPOINTS = "[timing]\ncheckpoint_ms = 200\n"
+"""Settings for a test of checkpoints, which a short sync would otherwise not reach."""
 SLOW_COPY_MS = 40
 """The delay that tests add to each sync write, so that a full-speed resync lasts long enough."""
 
@@ -85,13 +83,6 @@ class TracedDaemon(Daemon):
         """Create a fault file by a rename, so that the daemon never reads it without its text."""
         (new := self.faults / "new").write_text(text)
         new.rename(self.faults / name)
-
-    def until_frozen(self) -> None:
-        end_s = time.monotonic() + TIMEOUT_S
-        while os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WNOWAIT | os.WNOHANG) is None:
-            if time.monotonic() > end_s:
-                raise WaitTimeoutError(f"{self.name} did not make the awaited write\n{self.log()}")
-            time.sleep(POLL_S)
 
     def has_thawed(self) -> bool:
         """Whether the write at which the daemon last froze has been allowed to proceed."""

@@ -51,7 +51,7 @@ class TwoNodeCluster(TracedCluster):
         self.until_in_sync("r")
 
     def load(self):
-        return Workload(self.sockets("r"), self.blocks, pause_s=0.02)
+        return Workload(self.sockets("r"), self.blocks)
 
     def writer_and_follower(self):
         writer = self.writer()

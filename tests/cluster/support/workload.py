@@ -24,9 +24,11 @@ from tests.nbd_client import (
     NbdRequestError,
 )
 
-RECONNECT_S = 0.05
-PAUSE_S = 0.004
+RECONNECT_S = 0.2
+PAUSE_S = 0.03
 """The pause between two requests of one client, which leaves CPU time for the daemons."""
+RACING_PAUSE_S = 0.004
+"""The pause in a test whose writes must meet each window of a sync."""
 
 
 @dataclass(slots=True)
