@@ -1,6 +1,7 @@
-"""Fixtures that several modules of the cluster tests share."""
+"""The choice and order of the cluster tests, and the fixtures that several modules share."""
 
 import io
+from pathlib import Path
 
 import pytest
 
@@ -18,10 +19,26 @@ pytest.register_assert_rewrite(
 )
 
 
+FOLDER = Path(__file__).parent
+LONG_MODULES = ("test_upgrade", "test_transcript", "test_guest_upgrade", "test_failover")
+"""These start first, in this order, so that the run does not end with a wait for one of them."""
+
+
 def pytest_configure():
     # These run before the workers start, which inherit the choices.
     fork_server.share_with_children()
     delays.choose_seed()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    """Under `--dist loadgroup`, keep the tests that share a module's fixture on one worker."""
+    for item in (item for item in items if item.path.parent == FOLDER):
+        fixtures = item._fixtureinfo.name2fixturedefs.values()
+        if any(fixture[-1].scope == "module" for fixture in fixtures):
+            item.add_marker(pytest.mark.xdist_group(item.path.stem))
+    ranks = {FOLDER / f"{name}.py": rank for rank, name in enumerate(LONG_MODULES)}
+    items.sort(key=lambda item: ranks.get(item.path, len(ranks)))
 
 
 def pytest_terminal_summary(terminalreporter):

@@ -46,7 +46,7 @@ class OldCluster(MixedCluster):
 
     @contextmanager
     def loads(self):
-        one, ten = (Workload(self.sockets(x), self.blocks[x], pause_s=0.05) for x in ARRAYS)
+        one, ten = (Workload(self.sockets(x), self.blocks[x], pause_s=0.2) for x in ARRAYS)
         with one, ten:
             yield one, ten
 

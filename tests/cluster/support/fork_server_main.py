@@ -59,6 +59,12 @@ def preload_tool():
         action.load_function()
 
 
+def complete_records():
+    """Generate the classes of `named_tuples.py` now, or each program would do it again."""
+    for record in tuple.__subclasses__():
+        getattr(record, "_fields", None)
+
+
 def fork_agent(launcher):
     """Replace `Launcher._launch`, since a new interpreter costs more than most tests."""
     command = [sys.executable, "-m", AGENT_MODULE, launcher.mailbox.run_dir]
@@ -149,6 +155,7 @@ def main():
         launcher.launch_as_shipped, launcher._launch = launcher._launch, fork_agent
     else:
         preload_tool()
+    complete_records()
     gc.freeze()
     gc.enable()
     request, outputs = keep(serve(listener, int(owner)))
