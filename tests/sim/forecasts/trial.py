@@ -96,8 +96,8 @@ def run_trial(seed, replay_log=None, favourite=None, draw=ANY):
     situation = defects.situation()
     possible = (*forecasting.losses(situation), *forecasting.double_losses(situation))
     loss = _random_loss(rng, cluster, [one for one in possible if one.kind in draw.losses])
-    # Simulated arrays start at once, however many there are.
-    with patch.object(queues, "TAKEOVER_PER_ARRAY_MS", 0):
+    # Simulated arrays start at once. The benchmark `many-failovers` judges the time of their queue.
+    with patch.object(queues, "takeovers_ms", lambda **_: 0):
         table = forecasting.forecast(situation, [loss])
     world.log(None, "suffers", loss, "with", cluster.writer.name, "as the writer")
     before, lost_us = cluster.arrays, world.now_us

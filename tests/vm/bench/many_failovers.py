@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from tests.bench.figures import Figure
 from tests.vm.bench.clocks import measure_offset
 from tests.vm.bench.cluster import INSIDE, RunOptions
-from tests.vm.bench.rounds import Round, median_row, numbers
+from tests.vm.bench.rounds import Round, median_row, numbers, ratios
 from tests.vm.cluster import database
 from tests.vm.cluster.many_arrays import LIMIT_S, booted
 from tests.vm.cluster.many_failovers import MOUNTS, ManyFailovers
@@ -32,11 +32,14 @@ ROWS = {
     "fenced": ("the owner loses power: until it is fenced", "s"),
     "first": ("the owner loses power: until the first mount", "s"),
     "last": ("the owner loses power: until the last mount", "s"),
+    "forecast": ("the owner loses power: the forecast of --what-if", "s"),
     "elections": ("the owner loses power: elections", ""),
     "leases": ("the owner loses power: leases lost by the survivor", ""),
     "load": ("the machine's load average, with the guests", ""),
 }
 AIMS = {"elections": 1, "leases": 0, "early_leases": 0}
+FORECAST_AIMS = {"at_least": 0.8, "at_most": 1.5}
+"""For the forecast divided by the time of the last mount. A forecast should rather be too long."""
 COMMAND_LOG = "/run/lab/commands.log"
 RECORD_COMMANDS = f"""
 cd /etc/systemd/system; mkdir mdcluster-failover.service.d
@@ -100,6 +103,7 @@ def _idle(hosts: ManyFailovers, run: RunOptions) -> dict[str, float]:
 def _power_cut(hosts: ManyFailovers, run: RunOptions) -> dict[str, float]:
     survivor = hosts.survivor
     hosts.make_writer(hosts.owner)
+    forecast_s = hosts.forecast_takeover_s()
     hosts.write_files()
     script = [sys.executable, "-IS", f"{INSIDE}/mount_times.py", MOUNTS, str(hosts.count)]
     watch = survivor.spawn("mounts", ["chrt", "-f", "20", *script])
@@ -118,6 +122,7 @@ def _power_cut(hosts: ManyFailovers, run: RunOptions) -> dict[str, float]:
         "fenced": next(at_s for at_s, text in timeline if '"node_fenced"' in text),
         "first": mounted_s[0],
         "last": mounted_s[-1],
+        "forecast": forecast_s,
         "elections": hosts.status(survivor.name).term - term,
         "leases": _lost_leases([text for _, text in timeline]),
         "load": load,
@@ -149,10 +154,15 @@ def _counters(guest: Guest) -> dict[str, float]:
 
 def table(rounds: Sequence[Round]) -> list[Figure]:
     counts = sorted({int(key.partition("/")[0]) for one in rounds for key in one})
-    return [
-        median_row(
-            f"{count} failover(s)", what, numbers(rounds, f"{count}/{key}"), unit, AIMS.get(key)
-        )
-        for count in counts
-        for key, (what, unit) in ROWS.items()
-    ]
+    figures = []
+    for count in counts:
+        part = f"{count} failover(s)"
+        for key, (what, unit) in ROWS.items():
+            values = numbers(rounds, f"{count}/{key}")
+            figures.append(median_row(part, what, values, unit, AIMS.get(key)))
+        shares = ratios(rounds, f"{count}/forecast", f"{count}/last")
+        for sense, aim in FORECAST_AIMS.items():
+            figures.append(
+                median_row(part, "the forecast / the last mount", shares, "", aim, sense)
+            )
+    return figures

@@ -39,6 +39,20 @@ class ManyFailovers(InstalledCluster):
 
         self.until(lambda: is_mounted() or time.sleep(POLL_S), "all are mounted", LIMIT_S)
 
+    def forecast_takeover_s(self):
+        """Return the time in which, by --what-if, the last array would move to the survivor."""
+        outcomes = []
+
+        def all_move():
+            command = f"mdcadm --what-if {self.owner.name} --json"
+            text = self.survivor.run(command, check=False, timeout_s=LIMIT_S).out
+            rows = json.loads(text or "{}").get("rows", ())
+            outcomes[:] = [one for row in rows if row["kind"] == "host" for one in row["outcomes"]]
+            return {one["verdict"] for one in outcomes} == {"moves"} or time.sleep(POLL_S)
+
+        self.until(all_move, "the forecast is that all arrays move", LIMIT_S)
+        return max(one["time_ms"] for one in outcomes) / 1000
+
     def write_files(self):
         """Sync only the files, so that the next mount has to recover each file system's log."""
         for number in range(self.count):

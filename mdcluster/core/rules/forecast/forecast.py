@@ -243,7 +243,8 @@ class _Future:
             outcomes = self._before_other_takeovers(states)
         if isinstance(outcomes, OutcomeCause) or outcomes[0].verdict is not Verdict.MOVES:
             return outcomes
-        queue_ms = queues.takeovers_ms(self._arrays_by_successor[outcomes[0].nodes[0]])
+        sizes = self._takeovers_by_successor.get(outcomes[0].nodes[0], [])
+        queue_ms = queues.takeovers_ms(arrays=sum(sizes), failovers=len(sizes))
         return [replace(one, time_ms=one.time_ms + queue_ms) for one in outcomes]
 
     @cached_property
@@ -257,12 +258,15 @@ class _Future:
         }
 
     @cached_property
-    def _arrays_by_successor(self) -> Counter[str]:
-        counts = Counter[str]()
+    def _takeovers_by_successor(self) -> dict[str, list[int]]:
+        """For each successor, the number of arrays in each failover that moves to it."""
+        sizes: dict[str, list[int]] = {}
         for outcomes in self._of_failovers.values():
             if not isinstance(outcomes, OutcomeCause):
-                counts.update(one.nodes[0] for one in outcomes if one.verdict is Verdict.MOVES)
-        return counts
+                moves = Counter(one.nodes[0] for one in outcomes if one.verdict is Verdict.MOVES)
+                for successor, arrays in moves.items():
+                    sizes.setdefault(successor, []).append(arrays)
+        return sizes
 
     @cached_property
     def _other_failures_ms(self) -> int:

@@ -25,7 +25,8 @@ from mdcluster.core.rules.forecast.promise import shortfalls
 from mdcluster.core.rules.forecast.queues import (
     FAILURE_PER_ARRAY_MS,
     NOTICEABLE_PAUSE_MS,
-    TAKEOVER_PER_ARRAY_MS,
+    TAKEOVER_PER_FAILOVER_MS,
+    takeovers_ms,
 )
 from mdcluster.core.timing import Timing
 from tests.unit.core.samples import ARRAY, N1, N2, N3, A, B, running_array
@@ -299,13 +300,28 @@ def takeover_delays(states, *groups):
 def test_a_successor_starts_its_failovers_in_turn(count):
     states = mirrors(count)
     delays = takeover_delays(states, *map(failover, states))
-    assert [*delays.values()] == [(count - 1) * TAKEOVER_PER_ARRAY_MS] * count
+    assert [*delays.values()] == [takeovers_ms(arrays=count, failovers=count)] * count
+
+
+@pytest.mark.parametrize(
+    ("arrays", "failovers", "expected_ms"),
+    [(0, 0, 0), (1, 1, 0), (2, 1, 2224), (2, 2, 3824), (32, 1, 80_104), (32, 32, 129_704)],
+)
+def test_the_time_of_a_queue_of_takeovers(arrays, failovers, expected_ms):
+    assert takeovers_ms(arrays, failovers) == expected_ms
+
+
+def test_arrays_move_sooner_in_one_failover_than_in_one_each():
+    states = mirrors(3)
+    together = takeover_delays(states, failover(*states))
+    apart = takeover_delays(states, *map(failover, states))
+    assert {apart[x] - together[x] for x in apart} == {2 * TAKEOVER_PER_FAILOVER_MS}
 
 
 def test_each_successor_waits_only_for_its_own_arrays():
     states = first, second, third, other = mirrors(4)
     groups = failover(first, second), failover(third), failover(other, successor="c")
-    expected = dict.fromkeys(["r0", "r1", "r2"], 2 * TAKEOVER_PER_ARRAY_MS) | {"r3": 0}
+    expected = dict.fromkeys(["r0", "r1", "r2"], takeovers_ms(arrays=3, failovers=2)) | {"r3": 0}
     assert takeover_delays(states, *groups) == expected
 
 
