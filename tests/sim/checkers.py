@@ -33,16 +33,16 @@ from mdcluster.core.model.ids import (
     Incarnation,
     NodeId,
 )
-from mdcluster.core.rules.copies import reads
-from mdcluster.core.rules.copies.records import Copies
 from mdcluster.core.rules.forks import is_forked
 from tests.sim import exclusive, readding
 from tests.sim.bad_sectors import BadSectorModel
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, Disk
+from tests.sim.excuses import Excuse, Excuses
 from tests.sim.failure_records import FailureRecords
 from tests.sim.health import HealthCheck
 from tests.sim.layout import layout_of, size_blocks
 from tests.sim.lost_bits import LostBits
+from tests.sim.pinned_reads import PinnedReads
 from tests.sim.scrubbing import ScrubModel
 from tests.sim.splitting import SnapshotCheck
 from tests.sim.sync_budget import BudgetCheck
@@ -65,6 +65,7 @@ class Violation(AssertionError):
 class Checkers:
     def __init__(self, world: World) -> None:
         self.world = world
+        self.excuses = Excuses(world)
         self.slots_read = set()  # the term, array and slot of each `ReadSlot`
         self.snapshots = SnapshotCheck(world)
         self.on_read = lambda array, block, value: None  # a hook for an extra check of each read
@@ -91,10 +92,9 @@ class Checkers:
             set()
         )  # the proposal IDs that have appeared in any entry
         self.acked_writes: dict[tuple[str, int], int] = {}
-        self.pinned_reads: dict[tuple[str, int], tuple[int, DeviceId]] = {}
-        self.read_orders: dict[tuple[str, int], dict[DeviceId, int]] = {}  # at the last of those
+        self.pinned_reads = PinnedReads(world)
         self.stable_reads: dict[tuple[str, int], int] = {}
-        self.lagging_reads: dict[tuple[str, int], tuple[int, MdMember]] = {}
+        self._trusted_gates = set()  # each array and member whose gate has excused a copy
         self.messages_this_second: tuple[int, int] = (0, 0)
         self.fenced_alive: set[Incarnation] = set()
         # The blocks that each incarnation left half-written in an array without a bitmap.
@@ -248,9 +248,9 @@ class Checkers:
         """Stop expecting any particular data in the array's blocks from `end` upwards."""
         known: tuple[dict[tuple[str, int], Any], ...] = (
             self.acked_writes,
-            self.pinned_reads,
+            self.pinned_reads.latest,
+            self.pinned_reads.lagging,
             self.stable_reads,
-            self.lagging_reads,
         )
         for seen in known:
             for key in [key for key in seen if key[0] == array and key[1] >= end]:
@@ -375,7 +375,7 @@ class Checkers:
         self.scrubs.committed(entry, newest)
         self.bad_sectors.committed(entry.state)
         self._check_no_false_fork(entry)
-        self._forget_reads_of_returning(entry.state)
+        self.pinned_reads.committed(entry.state)
         self.committed_newest[entry.key] = entry
         last = self.cluster_history[-1] if self.cluster_history else None
         if isinstance(entry.state, ClusterState) and entry.state != last:
@@ -426,7 +426,7 @@ class Checkers:
         if host.stop_requested_ms < 0:
             self.fail(f"(9) {host.name} stops unasked")
         if host.clock_ms() - host.stop_requested_ms >= SHUTDOWN_TIMEOUT_MS:
-            self.world.event_counts["stops_out_of_time"] += 1
+            self.excuses.grant(Excuse.LATE_STOP, host.process, f"(9) {host.name} stops late")
             return
         self.world.event_counts["stopped_cleanly"] += 1
         self.world.event_counts["left_running"] += len(kept)
@@ -442,14 +442,6 @@ class Checkers:
             state = seen.state if is_known and self._is_committed(seen) else announced
             if host.incarnation in state.running and state.uuid not in kept:
                 self.fail(f"(9) {host.name} stops in order but runs {state.name} as committed")
-
-    def _forget_reads_of_returning(self, state):
-        """Forget reads from members that are now recovering, since a recovery overwrites them."""
-        if isinstance(state, ArrayState):
-            back = {m.device for m in state.members if m.state is MemberState.RECOVERING}
-            for where, (_, source) in list(self.pinned_reads.items()) if back else ():
-                if where[0] == state.uuid and source in back:
-                    del self.pinned_reads[where]
 
     def newest_committed(self) -> Iterable[ArrayState]:
         for entry in self.committed_newest.values():
@@ -490,63 +482,7 @@ class Checkers:
             )
         self._check_read_is_stable(array, block, value)
         self.on_read(array, block, value)
-        first = leg is array.in_sync_with_copy(block)[0] and not self._failed_here_alone(
-            array, leg, block
-        )
-        is_pinned = array.pinned and first
-        if is_pinned and (self._failed_elsewhere(array, leg) or self._has_missed_new_order(array)):
-            # Other hosts already read from another member. This host must still agree with its
-            # own earlier reads, and with every host's earlier reads of this member.
-            seen, source = self.pinned_reads.get(where, (0, leg.device))
-            if 0 < value < seen and source == leg.device:
-                self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")
-            seen, same = self.lagging_reads.get(where, (0, leg))
-            if 0 < value < seen and same is leg:
-                self.fail(f"(7) {array.host.name} rereads {value} after {seen} in block {block}")
-            self.lagging_reads[where] = (value, leg)
-        elif is_pinned:
-            seen, source = self.pinned_reads.get(where, (0, leg.device))
-            # A trust or a vote changes the first member, and so may hide an unacknowledged write.
-            before, after = (
-                order.get(leg.device, 0) - order.get(source, 0)
-                for order in (self.read_orders.get(where, {}), array.passed_over)
-            )
-            self.read_orders[where], is_reordered = dict(array.passed_over), after < before
-            stable = source == leg.device or not (is_reordered or self.lost_bits.may_change(*where))
-            if 0 < value < seen and source in array.readable() and stable:
-                self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")
-            self.pinned_reads[where] = (value, leg.device)
-
-    def _failed_here_alone(self, array: MdArray, leg: MdMember, block: int) -> bool:
-        """Whether this host reads `leg` only because of a failure that is not yet committed.
-
-        If the host dies now, no other host will have seen its unfinished writes on `leg`.
-        """
-        state = next((s for s in self.newest_committed() if s.uuid == array.uuid), None)
-        used = {m.device for m in state.in_sync} if state is not None else set()
-        roles = array.layout.roles[block]
-        earlier = roles[: roles.index(leg.role)]
-        return any(x.faulty and x.role in earlier and x.device in used for x in array.members)
-
-    def _has_missed_new_order(self, reader: MdArray) -> bool:
-        """Whether another host has applied a trust or a vote of which `reader` has not heard."""
-        entry = self.applied_newest.get(reader.uuid)
-        own = self.applied_by_incarnation.get((reader.host.incarnation, reader.uuid), ZERO_VERSION)
-        if entry is None or own >= entry.version or not isinstance(entry.state, ArrayState):
-            return False
-        return reads.passed_over(Copies(entry.state)) != reader.passed_over
-
-    def _failed_elsewhere(self, reader: MdArray, leg: MdMember) -> bool:
-        """Whether another host has already stopped using this member, which `reader` still uses."""
-        entry = self.applied_newest.get(reader.uuid)
-        own = self.applied_by_incarnation.get((reader.host.incarnation, reader.uuid), ZERO_VERSION)
-        # A host that applied the failure may have died since, or started without the member.
-        missed = entry.state if entry is not None and own < entry.version else None
-        if isinstance(missed, ArrayState) and all(m.device != leg.device for m in missed.writable):
-            return True
-        arrays = (x for host in self.world.hosts if host.md_up for x in host.md.arrays.values())
-        there = (one for array in arrays for one in array.members if one.disk is leg.disk)
-        return any(one.faulty for one in there)
+        self.pinned_reads.check(array, block, value, leg)
 
     def _check_read_is_stable(self, array: MdArray, block: int, value: int) -> None:
         """Check that a block never reverts once the host that wrote it has long been dead."""
@@ -572,24 +508,40 @@ class Checkers:
         """Check that no host can write to a block while a sync reads or writes it."""
         if array.uuid in self.world.workload.paused:
             self.fail(f"(6) {host.name} copies in {array.uuid}, which is paused")
+        disks = [leg.disk for leg in array.members if not leg.faulty]
         for other in self.world.hosts:
             there = other.md.arrays.get(array.uuid) if other.md_up else None
-            disks = [leg.disk for leg in array.members if not leg.faulty]
-            if there is None:
+            if there is None or self.world.is_preempted(other.incarnation, disks):
                 continue
-            if self.world.is_preempted(other.incarnation, [*filter(there.may_write_to, disks)]):
+            if not (obstacle := self._obstacle_to_copy(array, there, block, source)):
                 continue
-            writes = there.in_flight + there.blocked_writes
-            busy = [w for w in writes if w.block == block and not w.must_fail]
-            if other is host:
-                busy = [w for w in busy if w in there.blocked_writes and source in w.failed]
-            if busy:
-                self.fail(
-                    f"(6) {host.name} copies block {block} over a write of {other.name} "
-                    f"({'held' if busy[0] in there.blocked_writes else 'in flight'})"
-                )
-            if other is not host and not self._is_suspended(there, block):
-                self.fail(f"(6) {host.name} copies block {block}, {other.name} does not hold it")
+            what = f"(6) {host.name} copies block {block}{obstacle}"
+            usable = [x for x in disks if not self.world.is_preempted(other.incarnation, [x])]
+            if any(map(there.may_write_to, usable)):
+                self.fail(what)
+            self.excuses.grant(Excuse.RELEASED_GATE, (there, block), what)
+            self._trusted_gates.update((there, leg) for leg in there.members if leg.disk in usable)
+
+    def _obstacle_to_copy(
+        self, array: MdArray, there: MdArray, block: int, source: MdMember
+    ) -> str:
+        writes = there.in_flight + there.blocked_writes
+        busy = [w for w in writes if w.block == block and not w.must_fail]
+        if there is array:
+            busy = [w for w in busy if w in there.blocked_writes and source in w.failed]
+        if busy:
+            stage = "held" if busy[0] in there.blocked_writes else "in flight"
+            return f" over a write of {there.host.name} ({stage})"
+        if there is not array and not self._is_suspended(there, block):
+            return f", {there.host.name} does not hold it"
+        return ""
+
+    def _check_gates_stay_released(self) -> None:
+        """A copy may pass a fenced host's write only because that write can never land."""
+        for array, leg in self._trusted_gates:
+            is_running = array.host.md_up and array.host.md.arrays.get(array.uuid) is array
+            if is_running and leg in array.members and array.may_write_to(leg.disk):
+                self.fail("(6) a released gate has opened, after a copy has relied on it")
 
     @staticmethod
     def _is_suspended(array: MdArray, block: int) -> bool:
@@ -730,11 +682,10 @@ class Checkers:
         old = disk.superblock
         if old is None or old.key != entry.key or disk.torn or old.version <= entry.version:
             return
+        what = f"(2) {disk.path}: superblock goes back from {old.version} to {entry.version}"
         if host.is_write_gate_open() and entry.version.term == host.store.hard_state.term:
-            self.fail(
-                f"(2) {disk.path}: superblock goes back from {old.version} to {entry.version}"
-            )
-        self.world.event_counts["late_superblocks"] += 1
+            self.fail(what)
+        self.excuses.grant(Excuse.LATE_SUPERBLOCK, (disk.path, entry.key, entry.version), what)
 
     def superblocks_behind(self, state: ArrayState) -> list[str]:
         """Describe the members whose superblock lacks the newest commit, for a settling run."""
@@ -784,6 +735,7 @@ class Checkers:
     def periodic(self) -> None:
         """Check that in-sync members have all acknowledged writes, and differ only where marked."""
         self.health.periodic()
+        self._check_gates_stay_released()
         for entry in list(self.applied_newest.values()):
             if isinstance(entry.state, ArrayState):
                 self._compare(self._without_dropped(entry.state))
@@ -796,6 +748,8 @@ class Checkers:
         all I/O reads nothing, and `app_read` judges whatever it reads later.
         """
         newest = self.committed_newest[state.uuid].state
+        if newest is state:
+            return state
         arrays = [h.md.arrays.get(state.uuid) for h in self.world.hosts if h.md_up]
         read = {
             leg.device
@@ -833,18 +787,28 @@ class Checkers:
                 bits |= mask
         if state.resync_sectors is not None:
             copies = copies[: layout_of(state).blocks_below(state.resync_sectors)]
-        excused = self._unfinished_blocks(state) | self.lost_bits.unrepaired(state)
         for block, values in enumerate(copies):
-            if not bits >> block & 1 and block not in excused and len({*values.values()}) > 1:
-                self.fail(f"(6) block {block} differs with no bit set: {values}")
+            if not bits >> block & 1 and len({*values.values()}) > 1:
+                self._check_unmarked_difference(state, block, values)
+
+    def _check_unmarked_difference(
+        self, state: ArrayState, block: int, values: dict[DeviceId, int]
+    ) -> None:
+        if block in self._unfinished_blocks(state):
+            return
+        what = f"(6) block {block} differs with no bit set: {values}"
+        case = state.uuid, block, max(values.values())
+        # A torn write is excused only until `EndIncarnation`, which must schedule a resync.
+        if any(block in self.torn.get((state.uuid, one), ()) for one in state.running):
+            self.excuses.grant(Excuse.TORN_WITHOUT_BITMAP, case, what)
+        elif block in self.lost_bits.unrepaired(state):
+            self.excuses.grant(Excuse.LOST_BIT, case, what)
+        else:
+            self.fail(what)
 
     def _unfinished_blocks(self, state: ArrayState) -> set[int]:
-        """Return the blocks whose copies may differ because a write or a sync is unfinished."""
+        """Return the blocks that a write or a sync is changing right now."""
         blocks: set[int] = set()
-        for (
-            incarnation
-        ) in state.running:  # excused only until `EndIncarnation`, which must schedule a resync
-            blocks |= self.torn.get((state.uuid, incarnation), set())
         for host in self.world.hosts:
             array = host.md.arrays.get(state.uuid) if host.md_up else None
             if array is not None:

@@ -7,6 +7,7 @@ blocks in a bitmap chunk are set and cleared together.
 """
 
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
@@ -26,6 +27,7 @@ SLOTS = 64
 EVERY_HOST = -1
 
 
+@lru_cache(maxsize=4096)
 def whole_chunks(mask: int, chunk_blocks: int) -> int:
     """Extend a mask of blocks to cover every bitmap chunk that it touches."""
     chunk, out = (1 << chunk_blocks) - 1, 0

@@ -10,6 +10,7 @@ from collections import defaultdict
 from mdcluster.core.events import Received, SuperblocksWritten
 from mdcluster.core.messages import ApplyEntry, Probe, ProbeReply
 from mdcluster.core.model.array import ArrayState, MemberState
+from tests.sim.excuses import Excuse
 
 
 class FailureRecords:
@@ -43,10 +44,10 @@ class FailureRecords:
         if not isinstance(state, ArrayState) or host.incarnation not in state.running:
             return
         for disk in self._unrecorded(state):
+            what = f"(5) {host.name} goes on without {disk.device}, but no disk shows its failure"
             if host.node not in self._excused[state.uuid]:
-                text = f"{host.name} goes on without {disk.device}, but no disk shows its failure"
-                self.world.check.fail(f"(5) {text}")
-            self.world.event_counts["failures applied before their record"] += 1
+                self.world.check.fail(what)
+            self.world.check.excuses.grant(Excuse.UNRECORDED_FAILURE, (host, disk.device), what)
 
     def _unrecorded(self, state):
         """Return the disks of the failed members that no newer record shows as out of sync."""

@@ -4,6 +4,7 @@ from mdcluster.control.arrays import Health
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.status import views
 from mdcluster.status.health import HealthAssessment
+from tests.sim.excuses import Excuse
 from tests.sim.layout import layout_of
 
 GRACE_US = 1_500_000
@@ -21,17 +22,19 @@ class HealthCheck:
     def __init__(self, world):
         self._world = world
         self._blocked_us = {}
+        self._drained_us = {}  # by host: the first check since its effect queue was last busy
 
     def periodic(self):
-        """Check that blocked arrays are reported. Nodes that wait for their journal are exempt."""
-        world = self._world
-        hosts = (h for h in world.hosts if h.up and not (h.frozen or h.spectator or h.effect_queue))
-        blocked = [
-            (host, host.starts, array.uuid, array.activations)
-            for host in hosts
-            for array in host.md.arrays.values()
-            if array.is_held or not array.started or not array.clean
-        ]
+        """Check that blocked arrays are reported."""
+        world, blocked = self._world, []
+        for host in (h for h in world.hosts if h.up and not (h.frozen or h.spectator)):
+            if host.effect_queue:
+                self._drained_us.pop(host, None)
+            else:
+                self._drained_us.setdefault(host, world.now_us)
+            for array in host.md.arrays.values():
+                if array.is_held or not array.started or not array.clean:
+                    blocked.append((host, host.starts, array.uuid, array.activations))
         self._blocked_us = {key: self._blocked_us.get(key, world.now_us) for key in blocked}
         for key, since_us in self._blocked_us.items():
             host, _, uuid, _ = key
@@ -41,7 +44,10 @@ class HealthCheck:
                 world.event_counts["blocked arrays reported"] += 1
                 self._blocked_us[key] = world.now_us
             elif world.now_us - since_us > GRACE_US:
-                world.check.fail(f"(12) writes to {uuid} wait on {host.name}: {found}")
+                what = f"(12) writes to {uuid} wait on {host.name}: {found}"
+                if world.now_us - self._drained_us.get(host, world.now_us) > GRACE_US:
+                    world.check.fail(what)
+                world.check.excuses.grant(Excuse.BUSY_JOURNAL, key, what)
 
     def check_settled(self, state):
         """Check that a settled array is reported as healthy, unless it lacks data or redundancy."""

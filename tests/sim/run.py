@@ -5,8 +5,8 @@
     python -m tests.sim.run --replay SEED [--everything]
 
 The report shows the simulated time, the speed and the counts of faults and commands. The run fails
-if a count is below its minimum. To check determinism, a sample of the seeds runs in two more
-processes with different values of PYTHONHASHSEED, and their traces are compared.
+if a count is below its minimum, or an excuse above its cap. To check determinism, a sample of the
+seeds runs again with another value of PYTHONHASHSEED, and the traces are compared.
 """
 
 from __future__ import annotations
@@ -21,12 +21,14 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterable
-from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from tests.sim import (
     apply_worlds,
     bystanders,
+    excuses,
     failover,
     gate_worlds,
     held_levels,
@@ -45,7 +47,8 @@ from tests.sim.witness_worlds import SEED_MODULUS, witness_config
 
 DETERMINISM_SAMPLE_SEEDS = 8
 DETERMINISM_STEP_MIN = 20
-"""A compared seed costs as much as five others, so a short run compares fewer."""
+"""A compared seed costs as much as three others, so a short run compares fewer."""
+HASH_SEEDS = ("1", "4711")
 SEEDS_PER_TASK = 10
 PROGRESS_SEEDS = 500
 ALL_MINIMUMS_SEEDS = 1000
@@ -59,6 +62,7 @@ class Result:
     violation: str
     simulated_us: int
     event_counts: Counter[str] = field(default_factory=Counter)
+    digest: str = ""  # of the trace, if the seed was traced
 
 
 def config_for_seed(seed):
@@ -111,15 +115,16 @@ def has_guests(seed):
     return has_failovers(seed) and migration.has_guests(seed)
 
 
-def run_one(seed: int, make_config=config_for_seed) -> Result:
+def run_one(seed: int, make_config=config_for_seed, trace: Trace | None = None) -> Result:
     try:
-        world, violation = run_seed(seed, node_core, make_config(seed))
+        world, violation = run_seed(seed, trace.core if trace else node_core, make_config(seed))
     except Exception as error:  # noqa: BLE001 - report the seed; a replay shows the traceback
         return Result(seed, f"the simulator raised {error!r}", 0)
     load = Counter(world.event_counts)
     load["witness worlds"] = int(seed % SEED_MODULUS == 0)
     load["failover worlds"] = int(has_failovers(seed))
     load["guest worlds"] = int(has_guests(seed))
+    load["seeds"] = 1
     load["events"] = world.events
     load["messages"] = world.network.sent
     load["messages lost"] = world.network.lost
@@ -127,23 +132,24 @@ def run_one(seed: int, make_config=config_for_seed) -> Result:
     load["commits"] = len(world.check.seen)
     load["voter sets"] = len(world.check.cluster_history)
     load["members failed"] = load["seen_member_failed"]
-    return Result(seed, violation, world.now_us, load)
+    return Result(seed, violation, world.now_us, load, trace.digest if trace else "")
 
 
-def run_chunk(seeds: list[int]) -> list[Result]:
-    return [run_one(seed) for seed in seeds]
+def spare_the_collector() -> None:
+    """By default, garbage collection takes a fifth of the run time. Workers must call this too."""
+    gc.freeze()
+    gc.set_threshold(100_000)
 
 
-def run_all(seeds: list[int], jobs: int) -> Iterable[Result]:
-    """Yield the results in the order of `seeds`, using `jobs` processes."""
-    chunks = [seeds[i : i + SEEDS_PER_TASK] for i in range(0, len(seeds), SEEDS_PER_TASK)]
-    if jobs == 1:
-        for some in chunks:
-            yield from run_chunk(some)
-        return
-    with ProcessPoolExecutor(jobs) as pool:
-        for results in pool.map(run_chunk, chunks):
-            yield from results
+def _run_in_batch(sample: list[int], seed: int) -> Result:
+    return run_one(seed, trace=Trace() if seed in sample else None)
+
+
+def run_all(seeds: list[int], jobs: int, sample: list[int]) -> Iterable[Result]:
+    """Yield the results in the order of `seeds`, using `jobs` processes. `sample` is traced."""
+    os.environ["PYTHONHASHSEED"] = HASH_SEEDS[0]  # The workers are new interpreters.
+    with ProcessPoolExecutor(jobs, initializer=spare_the_collector) as pool:
+        yield from pool.map(partial(_run_in_batch, sample), seeds, chunksize=SEEDS_PER_TASK)
 
 
 def trace_of(seed: int, replay_log: ReplayLog | None = None) -> str:
@@ -152,17 +158,10 @@ def trace_of(seed: int, replay_log: ReplayLog | None = None) -> str:
     return trace.digest
 
 
-def nondeterministic_seeds(seeds: list[int]) -> list[int]:
-    """Return the seeds whose traces differ between two processes with different hash seeds."""
+def traces_in_new_process(seeds: list[int], hash_seed: str) -> list[str]:
     command = [sys.executable, "-m", "tests.sim.run", "--traces", ",".join(map(str, seeds))]
-
-    def traces(hash_seed: str) -> list[str]:
-        env = {**os.environ, "PYTHONHASHSEED": hash_seed}
-        return subprocess.check_output(command, env=env, text=True).split()
-
-    with ThreadPoolExecutor() as pool:
-        first, second = pool.map(traces, ("1", "4711"))
-    return [seed for seed, a, b in zip(seeds, first, second, strict=True) if a != b]
+    env = {**os.environ, "PYTHONHASHSEED": hash_seed}
+    return subprocess.check_output(command, env=env, text=True).split()
 
 
 def counts_below_minimum(load: Counter[str], seeds: int) -> list[str]:
@@ -217,8 +216,7 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--everything", action="store_true", help="heartbeats and ticks, too")
     parser.add_argument("--traces", metavar="SEED,...", help="print the trace hash of each")
     args = parser.parse_args(argv)
-    gc.freeze()
-    gc.set_threshold(100_000)  # by default, garbage collection takes a fifth of the run time
+    spare_the_collector()
     if args.traces:
         for text in args.traces.split(","):
             print(trace_of(int(text)))
@@ -250,7 +248,9 @@ def replay(seed: int, *, everything: bool) -> int:
 def run_batch(seeds: list[int], jobs: int, *, floors: bool) -> int:
     began_s = time.monotonic()
     results = []
-    for result in run_all(seeds, jobs):
+    step = max(DETERMINISM_STEP_MIN, len(seeds) // DETERMINISM_SAMPLE_SEEDS)
+    sample = seeds[::step][:DETERMINISM_SAMPLE_SEEDS]
+    for result in run_all(seeds, jobs, sample):
         results.append(result)
         if result.violation:
             print(f"seed {result.seed}: {result.violation}", flush=True)
@@ -260,18 +260,20 @@ def run_batch(seeds: list[int], jobs: int, *, floors: bool) -> int:
     load = report(results, time.monotonic() - began_s)
     low = counts_below_minimum(load, len(results)) if floors else []
     for name, count in sorted(load.items()) if floors else ():
-        if not name.startswith("seen_"):
+        if not name.startswith(("seen_", "excused")):
             print(f"  {name:36} {count:>10}")
+    print(excuses.table(excuses.OF_INVARIANTS, load))
+    for text in (too_many := excuses.over_their_caps(load)):
+        print(f"FAILED, {text}")
     if low:
         print("VOID, the load was too low: " + "; ".join(low))
-    step = max(DETERMINISM_STEP_MIN, len(seeds) // DETERMINISM_SAMPLE_SEEDS)
-    sample = seeds[::step][:DETERMINISM_SAMPLE_SEEDS]
-    forks = nondeterministic_seeds(sample)
+    again = dict(zip(sample, traces_in_new_process(sample, HASH_SEEDS[1]), strict=True))
+    forks = [one.seed for one in results if again.get(one.seed, "") != one.digest]
     if forks:
         print(f"NOT DETERMINISTIC: seeds {forks} ran differently the second time")
     bad = sum(1 for result in results if result.violation)
     print(f"{bad} violations, {len(sample)} seeds run twice, {len(forks)} differed")
-    return 1 if bad or forks or low else 0
+    return 1 if bad or forks or low or too_many else 0
 
 
 if __name__ == "__main__":

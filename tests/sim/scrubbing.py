@@ -8,6 +8,7 @@ from mdcluster.core.model.changes import BeginSync, TransferWriter
 from mdcluster.md.salvage import choose_copy
 from tests.sim.bad_sectors import UnreadableValue
 from tests.sim.disks import BLOCK_SECTORS
+from tests.sim.excuses import Excuse
 from tests.sim.layout import size_blocks
 from tests.sim.requested_work import RequestedWork
 
@@ -85,8 +86,12 @@ class ScrubModel:
         if kept[0] != first and any(there and there.pinned for there in everywhere):
             world.check.fail(f"(7) a repair changes block {block} from {first} to {kept[0]}")
         outvoted = 2 * contents.count((kept[0], False)) > len(contents)
-        if kept[1] and outvoted and trusted is None and not self._may_follow_crash(array):
-            world.check.fail(f"(5) a repair copies the damage in block {block} over good copies")
+        if kept[1] and outvoted and trusted is None:
+            what = f"(5) a repair copies the damage in block {block} over good copies"
+            if not self._may_follow_crash(array):
+                world.check.fail(what)
+            case = array.uuid, block, array.sync
+            world.check.excuses.grant(Excuse.REPAIR_AFTER_CRASH, case, what)
         by_role = (content(x.disk.data[block]) for x in array.members_with_copy(block) if x.in_sync)
         world.event_counts["first copies overruled"] += kept != next(filter(None, by_role))
         return legs[contents.index(kept)].disk.data[block]

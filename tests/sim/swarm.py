@@ -14,6 +14,7 @@ from mdcluster.core.timing import WATCHDOG_TIMEOUTS_TO_RESET, Timing
 from tests.sim import large_clusters, retiming
 from tests.sim.checkers import Violation
 from tests.sim.disks import BLOCKS
+from tests.sim.excuses import Excuse
 from tests.sim.faults import FAULTS, SECOND_US, Faults
 from tests.sim.held_levels import HeldLevel, Hold
 from tests.sim.hosts import RESTART_MS, Core, Host
@@ -280,8 +281,11 @@ class Run:
                 continue
             world.check.health.check_settled(state)
             for block, values in enumerate(world.check.copies(state)):
-                if (uuid, block) not in world.workload.undefined and len({*values.values()}) > 1:
-                    world.check.fail(f"(6) members differ at the end: block {block}: {values}")
+                if len({*values.values()}) > 1:
+                    what = f"(6) members differ at the end: block {block}: {values}"
+                    if (uuid, block) not in world.workload.undefined:
+                        world.check.fail(what)
+                    world.check.excuses.grant(Excuse.FAILED_WRITE, (uuid, block), what)
 
     # --- healing and settling -------------------------------------------------------------
 

@@ -68,7 +68,7 @@ class BudgetCheck:
         if self._limits.get(host.index, (None,))[0] != most:
             # The writer applies a new budget at its next heartbeat.
             self._limits[host.index] = most, now_us + 2000 * core.env.timing.heartbeat_ms
-        for effect in (one for one in effects if type(one) is LimitSync):
+        for effect in [one for one in effects if type(one) is LimitSync]:
             before, _ = self._windows.get((host.index, effect.array), (effect, 0))
             self._windows[host.index, effect.array] = effect, now_us
             copying = [
@@ -81,14 +81,15 @@ class BudgetCheck:
             is_lead = before is not effect and before.lead_sectors == effect.hi_sectors
             if most and len(copying) > most and not is_lead:
                 self.world.check.fail(f"(10) {host.name} copies {copying}, with a budget of {most}")
-        for job in core.term.syncs.jobs.values():
+        queued = [job for job in core.term.syncs.jobs.values() if not job.has_turn]
+        for job in queued:
             self._check_queued_suspends_nothing(host, job)
-        queued = sum(not job.has_turn for job in core.term.syncs.jobs.values())
-        self.world.event_counts["steps with a queued sync"] += bool(queued)
+        if queued:
+            self.world.event_counts["steps with a queued sync"] += 1
 
     def _check_queued_suspends_nothing(self, host, job):
         """A queued sync may wait for hours, so it must be asking every node that still suspends."""
-        is_queued = not job.has_turn and job._phase is SyncPhase.RUNNING and not job.copying
+        is_queued = job._phase is SyncPhase.RUNNING and not job.copying
         if not is_queued or not job.coordinator.all_answered:
             return
         for other in self.world.hosts:

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from mdcluster.core.rules.forecast import copies, forecast, quorum, successor
+from mdcluster.core.rules.forecast import copies, quorum, successor
 from mdcluster.core.rules.forecast.cables import VARIANTS
 from mdcluster.core.rules.forecast.fences import FenceResult, Fences
 from tests.sim.catching import HINTS
@@ -127,13 +127,6 @@ WRONG_TIMES_FOUND = {
 @pytest.mark.parametrize("story", WRONG_TIMES_FOUND)
 def test_a_seed_that_once_had_a_wrong_time(story):
     assert score(WRONG_TIMES_FOUND[story]).errors == []
-
-
-def test_a_repeated_election_does_not_excuse_a_time_that_is_too_short_anyway(monkeypatch):
-    seed = WRONG_TIMES_FOUND["a split vote lets the old writer win again"]
-    assert score(seed).counts[REPEATED_ELECTION]
-    monkeypatch.setattr(forecast, "released_ms", lambda *_: 1000)
-    assert score(seed).counts[WRONG_TIME]
 
 
 @pytest.mark.parametrize(

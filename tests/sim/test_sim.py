@@ -16,7 +16,7 @@ from tests.sim.cores import node_core
 from tests.sim.minimum_counts import COMMAND_MINIMUMS
 from tests.sim.planted import PLANTED
 from tests.sim.replay_log import ReplayLog
-from tests.sim.run import nondeterministic_seeds, trace_of
+from tests.sim.run import HASH_SEEDS, trace_of, traces_in_new_process
 from tests.sim.swarm import run_seed
 
 
@@ -50,7 +50,8 @@ def test_every_command_has_a_minimum_count():
 
 def test_runs_repeat_in_another_process() -> None:
     """A run must not depend on Python's hash seed, the real clock or the order of sets."""
-    assert nondeterministic_seeds([3, 5, 8, 13]) == []
+    first, second = (traces_in_new_process([3, 5, 8, 13], one) for one in HASH_SEEDS)
+    assert first == second
 
 
 def test_the_trace_shows_a_changed_value(monkeypatch):

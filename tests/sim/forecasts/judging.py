@@ -5,18 +5,18 @@ from dataclasses import dataclass, field
 
 from mdcluster.core.rules.forecast.facts import Provider
 from mdcluster.core.rules.forecast.outcomes import LossKind, Obstacle, Verdict
+from tests.sim.excuses import Excuse, over_their_caps
 from tests.sim.forecasts.cluster import WRITE_INTERVAL_US
 from tests.sim.forecasts.defects import KINDS
 from tests.sim.forecasts.trial import ANY, Favourite, run_trial
 
 # Unit tests have these.
 UNREACHED_OBSTACLES = (Obstacle.NOT_A_VOTER, Obstacle.OLD_FACTS, Obstacle.NO_ROOM)
-RIGHT_STOPS_MIN = 0.95
 TOLERANCE, TOLERANCE_MS = 0.2, 2000
-WRONG_SURVIVAL, WRONG_STOP, WRONG_TIME = "wrong survivals", "wrong stops", "wrong times"
-VIOLATION, SLOWER_ELECTION = "violations", "times of a slower election"
-REPEATED_ELECTION = "times missed by a repeated election"
-REPEATED_ELECTION_SHARE_MAX = 0.005
+WRONG_SURVIVAL, WRONG_TIME, VIOLATION = "wrong survivals", "wrong times", "violations"
+WRONG_STOP = Excuse.AVOIDED_STOP.counter
+SLOWER_ELECTION = Excuse.SLOWER_ELECTION.counter
+REPEATED_ELECTION = Excuse.REPEATED_ELECTION.counter
 SURVIVALS, STOPS = "survivals", "forecast stops"
 MINIMUM_COUNTS = {
     **{f"loss of {kind}": 0.015 for kind in LossKind},
@@ -105,8 +105,7 @@ def _error(outcome, fate):
 
 
 def summary(counts):
-    times = (WRONG_TIME, SLOWER_ELECTION, REPEATED_ELECTION)
-    names = (SURVIVALS, WRONG_SURVIVAL, STOPS, WRONG_STOP, *times, VIOLATION)
+    names = (SURVIVALS, WRONG_SURVIVAL, STOPS, WRONG_TIME, VIOLATION)
     return ", ".join(f"{counts[name]} {name}" for name in ("seeds", *names))
 
 
@@ -115,11 +114,7 @@ def failures(counts):
     found = [
         f"FAILED: {counts[x]} {x}" for x in (VIOLATION, WRONG_SURVIVAL, WRONG_TIME) if counts[x]
     ]
-    stops = counts[STOPS]
-    if stops - counts[WRONG_STOP] < RIGHT_STOPS_MIN * stops:
-        found.append(f"FAILED: {counts[WRONG_STOP]} of {stops} stops did not happen")
-    if counts[REPEATED_ELECTION] > REPEATED_ELECTION_SHARE_MAX * counts[SURVIVALS]:
-        found.append(f"FAILED: {counts[REPEATED_ELECTION]} {REPEATED_ELECTION}")
+    found += [f"FAILED, {text}" for text in over_their_caps(counts)]
     for name, share in MINIMUM_COUNTS.items():
         if counts[name] < (least := int(share * counts["seeds"])):
             found.append(f"VOID: {counts[name]} times {name}, expected {least}")
