@@ -249,7 +249,7 @@ BUGS = {
             PLANTED["repair_keeps_the_first_copy"].make_config(), **LOSES_BITS
         ),
         expected_text=OVER_ITS_SHARE,
-        seeds=5,
+        seeds=12,
     ),
     Excuse.RELEASED_GATE: _bug(
         [
@@ -307,7 +307,7 @@ BUGS = {
     ),
 }
 FORECAST_BUGS = {
-    Excuse.AVOIDED_STOP: ((quorum, "has_quorum", lambda *_: False), (1, 4), OVER_ITS_SHARE),
+    Excuse.AVOIDED_STOP: ((quorum, "has_quorum", lambda *_: False), (1, 2, 3), OVER_ITS_SHARE),
     Excuse.SLOWER_ELECTION: (
         (forecast, "_worst", _worst_cases_take_longer),
         (201309998,),
