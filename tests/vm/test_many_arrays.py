@@ -15,6 +15,7 @@ from mdcluster.scheduling.scheduler import IDLE_THREADS_MAX
 from tests.vm.cluster.counted_daemon import KINDS
 from tests.vm.cluster.many_arrays import ManyArrays, booted
 from tests.vm.lab.fencing import FenceMode
+from tests.vm.lab.uml import fast_clock
 
 pytestmark = pytest.mark.kernel("6.12")
 
@@ -31,7 +32,9 @@ measured for comparison, since some of their periods are longer than the window.
 
 
 class Counted(ManyArrays):
-    command = ("python", "-m", "tests.vm.cluster.counted_daemon")
+    @property
+    def command(self):
+        return *fast_clock(), "python", "-m", "tests.vm.cluster.counted_daemon"
 
     def totals(self, name):
         """Return the counts of all daemons that this guest has run."""

@@ -9,8 +9,7 @@ import os
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
-from dataclasses import replace
+from contextlib import suppress
 from pathlib import Path
 
 from mdcluster.control.arrays import ArrayList, Health, MdstatData
@@ -29,7 +28,6 @@ from mdcluster.witness.initialize import initialize
 from tests.cluster.support.images import superblock
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import Disk, Lab
-from tests.vm.lab.accelerator import uses_uml
 from tests.vm.lab.fencing import FenceMode
 
 BOXES = ("d1", "d2")
@@ -42,17 +40,9 @@ REPORT = "/run/lab/load.json"
 REQUESTS_MAX = 32
 
 
-@contextmanager
 def booted(arrays, kernel, nodes=2, **more):
     disks = [*(Disk(box, arrays * LUN_MIB) for box in BOXES), Disk("quorum", 256)]
-    lab = Lab(nodes=nodes, disks=disks, kernel=kernel, memory_mib=1024, **more)
-    if uses_uml():  # Its system calls are much cheaper if a guest stays on one CPU.
-        cpus = sorted(os.sched_getaffinity(0))
-        for number, guest in enumerate(lab.guests):
-            launcher = ("taskset", "-c", str(cpus[number % len(cpus)]))
-            guest.machine = replace(guest.machine, launcher=launcher)
-    with lab:
-        yield lab
+    return Lab(nodes=nodes, disks=disks, kernel=kernel, memory_mib=1024, **more)
 
 
 def add_slices(lab, numbers):

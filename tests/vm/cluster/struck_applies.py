@@ -22,7 +22,7 @@ from tests.vm.cluster.struck_daemon import MAY_HANG, ORDERS, STRUCK, Order
 from tests.vm.lab.dm_tables import STALL_MS
 from tests.vm.lab.fencing import FenceMode
 from tests.vm.lab.kernel_log import MD_STATE
-from tests.walk.guests.nodes import fast_clock
+from tests.vm.lab.uml import fast_clock
 
 DISKS = "abcd"
 LUN_SECTORS = LUN_MIB * 2048

@@ -21,6 +21,7 @@ from tests.vm.lab.initramfs import initramfs
 from tests.vm.lab.kernels import obtain, obtain_uml
 from tests.vm.lab.network import Network
 from tests.vm.lab.qemu import Drive, Machine
+from tests.vm.lab.uml import pinned
 
 NODES_MAX = 16
 MEMORY_MIB = 512
@@ -132,6 +133,7 @@ class Lab:
             mac=mac_of(number),
             drives=self._drives(folder, names),
             append=append,
+            launcher=pinned(number) if uses_uml() else (),
         )
         guest = Guest(machine, address_of(number), self.network, self.fence.serve, self._root)
         for disk, known_as in names.items():

@@ -14,6 +14,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from tests.vm.lab import qemu
+from tests.vm.lab.accelerator import uses_uml
 from tests.vm.lab.errors import LabError
 from tests.vm.lab.kernels import locked_cache
 from tests.vm.lab.processes import start
@@ -62,6 +63,18 @@ class Process(qemu.Process):
 
     def error_output(self):
         return ""  # The kernel's own errors are in the console log.
+
+
+def pinned(number):
+    """Return a launcher that keeps this guest on one CPU, where a system call costs far less."""
+    cpus = sorted(os.sched_getaffinity(0))
+    # The process ID spreads the first guests of several labs.
+    return "taskset", "-c", str(cpus[(os.getpid() + number) % len(cpus)])
+
+
+def fast_clock():
+    """Return the prefix of a command that makes reading the clock cheap in User-Mode Linux."""
+    return ["env", f"LD_PRELOAD={library_of('uml_vdso.c')}"] if uses_uml() else []
 
 
 def library_of(name):

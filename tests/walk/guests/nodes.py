@@ -5,13 +5,13 @@ import signal
 import subprocess
 import sys
 import time
-from dataclasses import replace
 
 from mdcluster.core.timing import Timing
 from tests.vm.cluster.harness import FENCE_AGENT, TIMING
-from tests.vm.lab import GuestDeadError, Lab, uml
+from tests.vm.lab import GuestDeadError, Lab
 from tests.vm.lab.accelerator import uses_uml
 from tests.vm.lab.kernel_log import KernelLog
+from tests.vm.lab.uml import fast_clock
 from tests.walk import services
 from tests.walk.copies import daemon
 from tests.walk.guests import inside
@@ -42,18 +42,7 @@ def walk_lab(nodes, kernel):
     """Return a lab that has not booted. `kernel` is "uml" or a series for QEMU."""
     if kernel == "uml":
         os.environ["MDCLUSTER_VM_ACCEL"], kernel = "uml", "6.1"
-    lab = Lab(nodes=nodes, kernel=kernel, cpus=2 - uses_uml())
-    cpus = sorted(os.sched_getaffinity(0))
-    for number, guest in enumerate(lab.guests, os.getpid()):  # Spread the busy writers.
-        if uses_uml():  # A system call is much cheaper if the guest stays on one CPU.
-            pinned = "taskset", "-c", str(cpus[number % len(cpus)])
-            guest.machine = replace(guest.machine, launcher=pinned)
-    return lab
-
-
-def fast_clock():
-    """Return the prefix of a command that makes reading the clock cheap in User-Mode Linux."""
-    return ["env", f"LD_PRELOAD={uml.library_of('uml_vdso.c')}"] if uses_uml() else []
+    return Lab(nodes=nodes, kernel=kernel, cpus=2 - uses_uml())
 
 
 class GuestNodes(Nodes):

@@ -20,8 +20,9 @@ from mdcluster.control.verbs import ARGS, ArrayArgs, NoArgs, Verb
 from tests.vm.cluster.harness import TIMEOUT_S, VmCluster
 from tests.vm.lab import FenceMode, LabError
 from tests.vm.lab.kernel_log import KernelLog
+from tests.vm.lab.uml import fast_clock
 from tests.walk.guests.fences import FenceWatch
-from tests.walk.guests.nodes import EMULATION_STRETCH, fast_clock, stretched_timing, walk_lab
+from tests.walk.guests.nodes import EMULATION_STRETCH, stretched_timing, walk_lab
 from tests.walk.report import Violation
 from tests.walk.storms import evidence, forking_daemon, load
 from tests.walk.storms.boxes import BOXES, DEVICES, Boxes, device_of
