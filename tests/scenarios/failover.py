@@ -49,12 +49,15 @@ class FailoverCommands:
             for verb in ("exclusive", "stop-on"):
                 self.do_propose(first, f"{verb}-{array}", verb, array, first)
                 self.do_until("done", f"{verb}-{array}")
-        self._poll_agents({})
+        self._told = {}
+        self._poll_agents(self._told)
         self.do_propose(first, f"failover-{arrays[0]}", "failover", *words)
         self.do_until("done", f"failover-{arrays[0]}")
         del self.out[before:]
 
     def _poll_agents(self, told):
+        if told is not self._told:
+            return  # A later `failover` has taken over the polling.
         self.world.later(POLL_MS, lambda: self._poll_agents(told))
         peers = {name: host.agent.guests for name, host in self.hosts.items()}
         for host in self.hosts.values():

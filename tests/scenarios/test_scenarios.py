@@ -10,9 +10,22 @@ from tests.scenarios.script import ScenarioError
 
 HERE = Path(__file__).parent
 SCENARIOS = sorted({*HERE.glob("*/*.txt")} - {*HERE.glob("read-lease/*")})
+SLOW_NAMES = """
+    long-starts-before-syncs many-failovers-before-syncs blank-slots restart-announced
+    remembered-guests remembered-guests-tie remembered-starts tie-guests-four-nodes
+    tie-guests-memory failover-failures failover-storage failover-gives-up failover-repeats
+    failover-stuck failover-returns failover-places-faults failover-places-stuck
+    failover-places-deaths failover-places-anchored failover-places-memory
+    quiet-array quiet-array-silent-node refresh-on-request held-sync-yields bad-sectors-again
+"""
+SLOW = set(map(scenario_path, SLOW_NAMES.split()))
+"""Together these cost as much as 250 others, so `make test` leaves them to CI."""
 
 
-@pytest.mark.parametrize("path", SCENARIOS, ids=lambda p: p.stem)
+@pytest.mark.parametrize(
+    "path",
+    [pytest.param(x, marks=[pytest.mark.extended] * (x in SLOW), id=x.stem) for x in SCENARIOS],
+)
 def test_scenario(path: Path, rewrite: bool) -> None:
     text = Runner(path).run()
     if rewrite:
@@ -50,6 +63,7 @@ def test_invalid_scripts_raise(tmp_path: Path, text: str, why: str) -> None:
         Runner(path).run()
 
 
+@pytest.mark.extended
 def test_periodic_refreshes_do_not_evict_recent_proposal_ids(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -65,6 +79,7 @@ def test_periodic_refreshes_do_not_evict_recent_proposal_ids(
     Runner(path).run()
 
 
+@pytest.mark.extended
 def test_periodic_refreshes_leave_room_for_commits_while_a_node_is_silent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,7 +7,7 @@ import pytest
 from mdcluster.core.rules.forecast import copies, quorum, successor
 from mdcluster.core.rules.forecast.cables import VARIANTS
 from mdcluster.core.rules.forecast.fences import FenceResult, Fences
-from tests.sim.catching import HINTS
+from tests.sim.catching import seeds_for
 from tests.sim.forecasts.judging import (
     MINIMUM_COUNTS,
     REPEATED_ELECTION,
@@ -33,7 +33,7 @@ BUGS = {
 def test_is_caught(name, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(*BUGS[name])
-        seeds = (HINTS.get(name, 1), *range(1, 200))
+        seeds = seeds_for(name, 200)
         seed = next((seed for seed in seeds if score(seed).counts[WRONG_SURVIVAL]), None)
     assert seed is not None, f"{name} was not caught"
     print(f'"{name}": {seed},')

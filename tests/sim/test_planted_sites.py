@@ -13,6 +13,7 @@ from mdcluster.core.writer.commit.site_tie_break import SiteTieBreaker
 from mdcluster.core.writer.deferred_fences import DeferredFences
 from mdcluster.fence.reservations.provider import Preemption, ReservationFence
 from tests.sim import lost_bits, scenes
+from tests.sim.catching import seeds_for
 from tests.sim.cores import node_core
 from tests.sim.network import NetworkQuality
 from tests.sim.planted import PlantedBug, planted
@@ -143,11 +144,11 @@ def test_is_caught(name):
     bug = PLANTED_SITES[name]
     with planted(bug):
         found = (
-            (seed, run_seed(seed, node_core, bug.make_config())[1])
-            for seed in range(1, bug.seeds + 1)
+            (x, run_seed(x, node_core, bug.make_config())[1]) for x in seeds_for(name, bug.seeds)
         )
         seed, why = next(((seed, why) for seed, why in found if why), (None, ""))
     assert seed is not None and bug.expected_text in why and "the core raised" not in why
+    print(f'"{name}": {seed},')
     assert run_seed(seed, node_core, bug.make_config())[1] == ""
 
 

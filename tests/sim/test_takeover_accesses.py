@@ -4,7 +4,7 @@ import pytest
 
 from mdcluster.core.rules.forecast.accesses import ACCESSES, TRIALS, Access, Trial
 from mdcluster.core.rules.forecast.outcomes import LossKind
-from tests.sim.catching import HINTS
+from tests.sim.catching import seeds_for
 from tests.sim.forecasts.defects import BREAKERS
 from tests.sim.forecasts.judging import WRONG_SURVIVAL, score
 from tests.sim.forecasts.trial import Draw, run_trial
@@ -32,7 +32,7 @@ def test_the_simulator_breaks_every_access_that_has_a_trial():
 def test_a_forecast_without_the_trial_promises_too_much(access):
     name = f"untried_{access}"
     blind = Draw(BREAKERS[access], (LossKind.HOST,), untried=access)
-    seeds = (HINTS.get(name, 1), *range(1, 400))
+    seeds = seeds_for(name, 400)
     seed = next((seed for seed in seeds if score(seed, blind).counts[WRONG_SURVIVAL]), None)
     assert seed is not None, f"nothing depends on the trial of {access}"
     print(f'"{name}": {seed},')

@@ -1,6 +1,6 @@
 """A model of the agent that runs a host's failover services, for scenarios and the simulator."""
 
-from dataclasses import replace
+import dataclasses
 
 from mdcluster.core.effects import AllowServices, ControlServices, RebootHost
 from mdcluster.core.events import ServicesObserved
@@ -9,6 +9,14 @@ from tests.support.guest_host import GuestHost, GuestStorage
 
 AGENT_EFFECTS = (ControlServices, AllowServices, RebootHost)
 NO_CARRIER = "eth0 has no carrier"
+
+
+def replace(record, **changes):
+    """Like `dataclasses.replace`, but cheap if nothing changes, as in nearly every poll."""
+    for name, value in changes.items():
+        if getattr(record, name) != value:
+            return dataclasses.replace(record, **changes)
+    return record
 
 
 class ServiceAgent:
