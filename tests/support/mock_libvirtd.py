@@ -4,6 +4,9 @@
 through a FIFO, and waits for its exit code. An idle worker takes the arguments, environment and
 streams of that process from /proc, and runs `mock_virsh.py`. If the script is killed meanwhile, so
 is the worker. Guests and the hook are forks of a worker.
+
+Each worker serves one host. While it works, its command line has that host's root, as do those of
+its children. So a test can find a host's processes, and cut its power.
 """
 
 import os
@@ -29,8 +32,9 @@ read -r code <&4
 echo $$ >{requests} && read -r code <&4 && exit "$code"
 """
 ANSWER_FD, STREAM_FDS = 4, (5, 6, 7)
-TITLE_ROOM = "." * 600
-"""The server's last argument. A guest overwrites it with its name."""
+IDLE_WORKERS_MAX = 16
+TITLE_ROOM = "." * 1000
+"""The server's last argument. Its descendants overwrite it with their command lines."""
 
 
 def words_of(path):
@@ -65,9 +69,14 @@ def fork(work, streams):
     os._exit(exit_code_of(work))
 
 
-def set_command_line(*words):
+@cache
+def command_line_addresses():
     with open("/proc/self/stat", "rb") as file:
-        start, end = map(int, file.read().rpartition(b")")[2].split()[45:47])
+        return [*map(int, file.read().rpartition(b")")[2].split()[45:47])]
+
+
+def set_command_line(*words):
+    start, end = command_line_addresses()
     with open("/proc/self/mem", "r+b", buffering=0) as memory:
         memory.seek(start)
         memory.write(os.fsencode("\0".join(words))[: end - start - 1].ljust(end - start, b"\0"))
@@ -119,20 +128,22 @@ def act_for(client):
         os.dup2(os.open(f"{client}/fd/{source}", flags), target)
     sys.stdin, sys.stdout = open(0, closefd=False), open(1, "w", closefd=False)  # noqa: SIM115
     os.chdir(f"{client}/cwd")
-    _shell, program, *words = words_of(f"{client}/cmdline")
-    mock_virsh.ROOT = os.path.dirname(os.path.abspath(program))
+    _shell, _script, *words = words_of(f"{client}/cmdline")
     mock_virsh.run_hook = partial(fork_hook, client)
     mock_virsh.virsh(words)
 
 
-def work():
+def work(root):
     """Act for each client that the server names on the standard input, and send the exit code."""
     os.setpgid(0, 0)
     server, null, own_pid = os.dup(0), os.open(os.devnull, os.O_RDWR), os.getpid()
     while client := os.read(server, 32):
+        mock_virsh.ROOT = root
+        set_command_line("mock-virsh", root)
         code = exit_code_of(act_for, client.decode())
         if os.getpid() != own_pid:
             return  # A migration's job has crashed.
+        set_command_line("mock-virsh")
         for stream in range(3):
             os.dup2(null, stream)
         os.closerange(null + 1, 1024)
@@ -143,10 +154,21 @@ def work():
 
 
 class Worker:
-    def __init__(self):
+    def __init__(self, root):
+        self.root = root
         self.channel, theirs = socket.socketpair()
         with theirs:
-            self.pid = fork(work, [theirs.fileno()])
+            self.pid = fork(partial(work, root), [theirs.fileno()])
+
+    @property
+    def is_alive(self):
+        return not os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+
+    def exit_code(self):
+        """Return the line for the client, or nothing if the worker has been killed."""
+        with suppress(ConnectionError):
+            return self.channel.recv(32)
+        return b""
 
     def kill(self):
         os.kill(self.pid, signal.SIGKILL)
@@ -164,11 +186,15 @@ def serve(requests):
 
     def begin(client):
         try:
+            root = os.path.dirname(words_of(f"{client}/cmdline")[1])
             answer = os.open(f"{client}/fd/{ANSWER_FD}", os.O_WRONLY)
-        except OSError:
+        except OSError, IndexError:
             return  # It has been killed already.
-        busy[answer] = worker = idle.pop() if idle else Worker()
-        worker.channel.send(client.encode())
+        if worker := next((x for x in reversed(idle) if x.root == root and x.is_alive), None):
+            idle.remove(worker)
+        busy[answer] = worker = worker or Worker(root)
+        with suppress(ConnectionError):
+            worker.channel.send(client.encode())
         events.register(worker.channel, select.POLLIN)
         events.register(answer, 0)  # A pipe without a reader reports an error.
 
@@ -179,11 +205,13 @@ def serve(requests):
         with suppress(BrokenPipeError):
             os.write(answer, code or b"1\n")
         os.close(answer)
+        if len(idle) > IDLE_WORKERS_MAX:
+            idle.pop(0).kill()
 
     while 0 not in (ready := dict(events.poll())):
         for answer, worker in [*busy.items()]:
             if worker.channel.fileno() in ready:
-                end(answer, worker.channel.recv(32))
+                end(answer, worker.exit_code())
             elif answer in ready:
                 end(answer, b"")
         for pid in os.read(requests, 1 << 16).split() if requests in ready else ():
