@@ -118,6 +118,7 @@ def test_starts_migrations_and_stops(cluster, hook, agent):
     assert libvirt("a", "prepare") == (1, "")
 
 
+@pytest.mark.extended
 async def test_a_release_is_repeated_until_the_array_is_closed(cluster, hook):
     client = await NbdClient.connect(cluster.sockets("r")["c"], "r")
     read, write = os.pipe()
@@ -146,6 +147,7 @@ def test_autostart_waits_for_the_daemon_and_a_quorum(cluster, hook):
     assert cluster.detail("r", cluster["a"]).running == ("a",)
 
 
+@pytest.mark.extended
 def test_a_second_owner_that_stays_is_a_problem(cluster):
     assert_succeeded(mdcadm(cluster, "a", "--activate", "--migrate", "r"))
     waits = []
@@ -171,6 +173,7 @@ def test_a_stop_does_not_wait_for_a_frozen_node(cluster, agent):
     assert agent("c", "monitor")[0] == ocf.NOT_RUNNING
 
 
+@pytest.mark.extended
 def test_stopping_an_inactive_array_needs_no_quorum(cluster, agent):
     cluster["b"].freeze()
     cluster["c"].freeze()

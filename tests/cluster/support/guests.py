@@ -11,11 +11,6 @@ from tests.cluster.support.harness import Cluster
 from tests.support import mock_libvirt
 from tests.support.mock_libvirt import MockLibvirt, guest_uuid, guest_xml
 
-SETTINGS = """
-[timing]
-retry_max_ms = 400  # A move gives each host 30 times this to get ready.
-fence_delay_ms = 3000
-"""
 DISKS = {"web": "/dev/md/r1", "db": "/dev/md/r2", "mail": "/dev/md/r3"}
 
 
@@ -50,7 +45,7 @@ def kill_agent(cluster, node):
 
 class Hypervisors(Cluster):
     def __init__(self, base, nodes=3, *, has_keys=True, timeout_ms=60_000):
-        super().__init__(base, nodes, settings=f"{SETTINGS}[failover]\ntimeout_ms = {timeout_ms}\n")
+        super().__init__(base, nodes, settings=f"[failover]\ntimeout_ms = {timeout_ms}\n")
         self.libvirt, self.logs_dir = install_libvirt(self), base / "writes"
         if has_keys:
             self.use_keys()
