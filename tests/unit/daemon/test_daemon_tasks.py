@@ -151,6 +151,7 @@ def quick_restarts(monkeypatch):
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
+@pytest.mark.extended
 async def test_each_monitor_is_restarted_and_shown(
     tmp_path, driver, caplog, monkeypatch, quick_restarts
 ):
@@ -186,6 +187,7 @@ async def test_each_monitor_is_restarted_and_shown(
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
+@pytest.mark.extended
 async def test_each_other_lasting_task_stops_the_node(tmp_path, driver, caplog):
     tried, left = set(), True
     while left:

@@ -31,6 +31,8 @@ from mdcluster.runtime.effects.header_poll import HeaderPoller
 from tests.support.assembled_daemon import DRIVERS, assembled_daemon, daemon_source
 from tests.unit.conventions import syntax
 
+pytestmark = pytest.mark.extended
+
 NEVER_PASSED = {
     "the default is the real thing, and only tests replace it": """
         AgentFence.clock_ms Load.clock_s MemberDisks.now_s Recorder.clock_s RequestBuilder.now_s

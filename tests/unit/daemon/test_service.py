@@ -175,7 +175,7 @@ def test_a_reload_never_disconnects_a_live_node(
     peers = Peers(hello(1), file, place.own_node, runtime, cast(Any, None), cast(Any, None), None)
     daemon._network = cast(startup.ClusterNetwork, SimpleNamespace(peers=peers))
     place.clusterips.write_text(text.replace(old, new))
-    with pytest.raises(ConfigError, match=why):
+    with peers.mesh.context, pytest.raises(ConfigError, match=why):
         daemon.reload()
 
 

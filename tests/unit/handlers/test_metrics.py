@@ -88,3 +88,4 @@ async def test_a_busy_port_and_slow_scrapers_block_nothing(monkeypatch, caplog):
     serving.cancel()
     for writer in writers:
         writer.close()
+    await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()}, timeout=LIMIT_S)

@@ -11,6 +11,7 @@ ELECTED_MS = 5_000
 RESYNC = "cluster a; hold-effects a LimitSync; array r0 d1 d2; advance 100; "
 
 
+@pytest.mark.extended
 async def test_a_resync_is_waited_for_while_nobody_runs_the_array(scenario: Scenario) -> None:
     """The only daemon restarts, and its old incarnation ends before the new incarnation joins."""
     cluster = scenario(f"{RESYNC}kill a; start a; hold-effects a LimitSync")
@@ -25,6 +26,7 @@ async def test_a_resync_is_waited_for_while_nobody_runs_the_array(scenario: Scen
     assert wait.replies[-1].data == WaitResult(True)
 
 
+@pytest.mark.extended
 async def test_wait_does_not_return_on_stale_state(scenario: Scenario) -> None:
     """While node c was down, a member was replaced, and the new member is still recovering."""
     cluster = scenario(

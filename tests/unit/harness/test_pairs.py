@@ -25,6 +25,7 @@ def test_the_impossible_cases_name_what_exists():
 
 
 @pytest.mark.parametrize("driver", ["embedded", "kernel"])
+@pytest.mark.extended
 def test_a_pass_has_each_pair_once_and_six_passes_have_it_on_each_layout(driver):
     every = (Case(steps, layout) for steps in product(STATES, EVENTS) for layout in LAYOUTS)
     possible = {case for case in every if not case.obstacle(driver)}

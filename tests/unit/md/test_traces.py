@@ -19,6 +19,8 @@ from tests.unit.md.embedded_lab import EmbeddedLab
 from tests.unit.md.trace_player import Player, TraceLine
 from tests.unit.md.trace_replay import KERNEL_VERSIONS, load_traces, replay
 
+pytestmark = pytest.mark.extended
+
 STEP_TIMEOUT_S: Final = LIMIT_S
 """How long a step may take to reach its recorded state. Only a mismatch waits this long."""
 

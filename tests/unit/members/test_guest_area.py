@@ -114,6 +114,7 @@ class PowerCut:
 @pytest.mark.parametrize(
     "seed", [*range(2), *(pytest.param(x, marks=pytest.mark.soak) for x in range(2, 40))]
 )
+@pytest.mark.extended
 async def test_a_torn_write_leaves_each_guest_old_or_new(mirror, monkeypatch, seed):
     rng = random.Random(seed)
     cut, room_bytes = PowerCut(rng), (await mirror.areas.index(ARRAY)).room_bytes

@@ -23,6 +23,8 @@ from tests.unit.mesh.kit import (
     laboratory,
 )
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).parents[3]
 
 

@@ -12,6 +12,8 @@ from mdcluster.hostfiles import SHARE_DIR
 from mdcluster.version import VERSION
 from tests.unit.limits import LIMIT_S
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).parents[3]
 
 

@@ -92,6 +92,7 @@ def test_manual_pages_are_clean_and_installed(page: Path) -> None:
 
 
 @pytest.mark.parametrize("program", ["mdclusterd", "mdcinspect"])
+@pytest.mark.extended
 def test_manual_pages_have_every_option(program: str) -> None:
     module = {"mdclusterd": "daemon.main", "mdcinspect": "tools.mdcinspect"}[program]
     done = subprocess.run(

@@ -4,6 +4,8 @@ import os
 import signal
 from pathlib import Path
 
+import pytest
+
 from mdcluster.daemon.mdstat.publisher import _KernelFile
 
 
@@ -12,6 +14,7 @@ def children():
     return {int(pid) for task in tasks for pid in task.read_text().split()}
 
 
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # A killed child is never awaited.
 def test_the_child_rereads_the_file_and_is_replaced_if_killed(tmp_path):
     path, before = tmp_path / "mdstat", children()
     path.write_text("one\n" * 50_000)

@@ -18,6 +18,8 @@ from tests.support.failover_rig import until
 from tests.support.guest_hosts import SPEC
 from tests.support.mock_libvirt import guest_uuid, guest_xml
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 async def part(host):

@@ -20,6 +20,8 @@ from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS
 from tests.support.mock_libvirt import guest_uuid, guest_xml
 
+pytestmark = pytest.mark.extended
+
 ALL = (*GUESTS, "mail")
 
 

@@ -110,6 +110,7 @@ async def test_a_forecast_sees_a_cure_at_once():
 
 @pytest.mark.parametrize("own_option", ["plug", "ip"])
 @pytest.mark.parametrize("timeout_ms", [0, 20_000, 38_000])
+@pytest.mark.extended
 async def test_switches_that_are_back_are_seen_within_two_minutes(own_option, timeout_ms):
     for outage_s in (*range(5, 300, 11), 3600):
         node = Node(own_option=own_option)

@@ -9,6 +9,8 @@ import pytest
 
 from tests.unit.limits import LIMIT_S
 
+pytestmark = pytest.mark.extended
+
 # The core's clock stands still, so that a slow start cannot make the child miss its deadline.
 CHILD = """
 import asyncio, os, signal, sys, time

@@ -24,6 +24,8 @@ from tests.unit.md.driver_suite import (
 )
 from tests.unit.md.embedded_lab import EmbeddedLab
 
+pytestmark = pytest.mark.extended
+
 WORKERS = 8
 
 
@@ -140,7 +142,6 @@ async def test_fail_replace_and_recover_under_load(
     assert lab.failures() == [device(1)]
 
 
-@pytest.mark.extended
 async def test_resync_under_load_loses_nothing(lab: EmbeddedLab) -> None:
     state = array(1, 3)
     await lab.start(state)

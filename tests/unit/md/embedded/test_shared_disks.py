@@ -188,6 +188,7 @@ class World:
 
 
 @pytest.mark.parametrize("seed", extended_except(SEEDS, SEEDS[0]))
+@pytest.mark.extended
 async def test_no_world_loses_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

@@ -89,6 +89,7 @@ READ_ONLY_SYSCALLS = {
 
 @pytest.mark.skipif(STRACE is None, reason="strace is not installed here")
 @pytest.mark.parametrize("view", extended_except(VIEWS, "verify"))
+@pytest.mark.extended
 def test_no_system_call_could_write_to_a_member(
     view: str, healthy_array: CommittedArray, tmp_path: Path
 ) -> None:
