@@ -37,7 +37,7 @@ class Excuse(Enum):
     LATE_STOP = Terms("(9) a daemon stops only at its time limit", 1, 0.3)
     BUSY_JOURNAL = Terms("(12) a node waits for its journal", A_MINUTE_OF_CHECKS, 0.08)
     AVOIDED_STOP = Terms("a forecast stop does not happen", 1, 0.05, "forecast stops")
-    SLOWER_ELECTION = Terms("a time holds only for a slower election", 1, 0.05, "survivals")
+    SLOWER_ELECTION = Terms("a time holds only for a slower election", 1, 0.02, "survivals")
     REPEATED_ELECTION = Terms("a repeated election misses a time", 1, 0.005, "survivals")
 
     @property
