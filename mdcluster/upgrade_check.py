@@ -12,6 +12,9 @@ installed only if one of these holds:
 * This host runs neither a daemon nor an array, so the others have nothing to fence.
 * This release is installed already, so the installation does not change who meshes.
 
+A rolling upgrade also waits until the previous release has moved the guests of each running
+failover into the guest area. This release converts them only before they start.
+
 The daemon is asked for the level. If it does not answer, the journal's format stands in for it.
 The two are equal unless a daemon has written the journal while its cluster was below its floor.
 """
@@ -32,11 +35,13 @@ from mdcluster.config.clusterips import CLUSTER_FILE, find_own_line, load_cluste
 from mdcluster.config.errors import ConfigError, SettingsError
 from mdcluster.config.localhost import local_hosts
 from mdcluster.config.settings import SETTINGS_FILE, Paths, load_settings, parse_settings
+from mdcluster.core.model.cluster import array_states, is_cluster_entry
+from mdcluster.core.model.failover import Mode
 from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL
 from mdcluster.daemon.checks.dangers import find_dangers
 from mdcluster.md.kernel.array import METADATA_TYPE
 from mdcluster.md.kernel.linux.sysfs import SYS, external_arrays
-from mdcluster.runtime.journal.store import JOURNAL
+from mdcluster.runtime.journal.store import JOURNAL, StoreError, read_entries
 from mdcluster.version import VERSION
 
 PREVIOUS_RELEASE: Final = "0.10"
@@ -57,6 +62,15 @@ Or stop all daemons once:
        systemctl stop mdclusterd
   b. Install this version on every host, and only then start the daemons.
 {override}=1 skips this one check."""
+
+UNCONVERTED: Final = """\
+the guests of the failover of {name} are not in its guest area yet, or are in a migration that this
+version cannot continue. After a takeover, they could start from outdated files.
+Either let mdcluster {previous} finish that while the guests run. This command names any obstacle:
+  mdcadm --doctor
+Or shut the guests down, and resume the failover once every node is upgraded:
+  mdcadm --failover-stop {name}
+Guests with a TPM, UEFI variables or passwords on LUKS need the second way."""
 
 
 def configured_path(settings_file: Path, name: str) -> Path:
@@ -123,6 +137,22 @@ def level_refusal(state_dir: Path, reported_level: int | None, sys_root: Path = 
     )
 
 
+def conversion_refusals(state_dir: Path) -> Iterator[str]:
+    """Yield a message for each failover that needs the previous release to run on.
+
+    A cluster below the floor has no rolling upgrade, so its guests have stopped with its daemons.
+    """
+    with suppress(StoreError):  # The dangers report that.
+        entries = read_entries(state_dir)
+        names = {state.uuid: state.name for state in array_states(entries)}
+        for cluster in (entry.state for entry in entries if is_cluster_entry(entry)):
+            for one in () if cluster.is_below_floor else cluster.failovers:
+                may_run = one.ownership is not None or one.mode is Mode.AUTOMATIC
+                if one.migration or (one.definitions and may_run):
+                    name = names.get(one.key, one.key)
+                    yield UNCONVERTED.format(name=name, previous=PREVIOUS_RELEASE)
+
+
 def configuration_cures(settings_file: Path, clusterips: Path, name: str | None) -> Iterator[str]:
     try:
         try:
@@ -154,6 +184,8 @@ def needed_cures(settings_file: Path, clusterips: Path, name: str, installed: st
     may_cut_off = _series(installed) <= _series(PREVIOUS_RELEASE)
     if may_cut_off and os.environ.get(OVERRIDE_ENV) != "1":
         yield from filter(None, [level_refusal(state_dir, status.get("feature_level"))])
+    if may_cut_off:
+        yield from conversion_refusals(state_dir)
     if os.path.lexists(clusterips):  # Without that file, no daemon starts here any more.
         yield from configuration_cures(settings_file, clusterips, name or status.get("node"))
 

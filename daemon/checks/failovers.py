@@ -84,13 +84,14 @@ def unstorable_guests(
     for failover in cluster.failovers if cluster else ():
         if not failover.definitions or (state := arrays.get(failover.key)) is None:
             continue
-        stored = StoredSets(state_dir, failover.key).newest(guest_names(failover))
-        blobs = {one.domain.uuid: encode(one) for _, one in stored.values()}
+        found = map(StoredSets(state_dir, failover.key).newest, guest_names(failover))
+        stored = [one.bundle for one in found if one]
+        blobs = {one.domain.uuid: encode(one) for one in stored}
         services = failover.config.services
         mapped = (VolumeSpec(MAPPER + one.name, one.mount_point) for one in services.mapped)
         spec, domains = (
             Spec((*mapped,), layers=services.layers),
-            (x.domain for _, x in stored.values()),
+            (x.domain for x in stored),
         )
         texts = (f"the failover of {state.name}: {x.text}" for x in sealing_problems(spec, domains))
         yield from errors(Topic.HOST, *texts)

@@ -7,7 +7,6 @@ from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.cures import mdcadm
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.host.caches.members import COMMAND_WAIT_MS, BlockingSwitch
 from mdcluster.requests.write_caches import caching_disk, kept_on_text, storage_cure
@@ -16,15 +15,15 @@ from mdcluster.requests.write_caches import caching_disk, kept_on_text, storage_
 def cache_dangers(
     arrays: Iterable[ArrayState], paths: Mapping[DeviceId, str], cluster: ClusterState | None
 ) -> Iterator[Finding]:
-    """A cache that the daemon will switch off is no danger. Until the cluster can record a
-    declaration, each host's kernel has to be told, which also works with the previous release."""
+    """A cache that the daemon will switch off is no danger. A new cluster, or one whose
+    installed release is too old, cannot record a declaration, so its kernels have to be told."""
     for state in (one for one in arrays if not one.released):
         exposed = (m.device for m in state.writable if not m.protected_cache)
         for path in filter(None, map(paths.get, exposed)):
             caches = BlockingSwitch().run(path, COMMAND_WAIT_MS, trial=True)
             if (disk := caching_disk(caches)) is None:
                 continue
-            if cluster and cluster.supports(Feature.PROTECTED_CACHES):
+            if cluster and not cluster.is_below_floor:
                 declaration = f"run {mdcadm(state.name, f'--protected-cache={path}')}"
             else:
                 declaration = f"run {_override_command(disk, caches)} here, and at every boot"

@@ -438,7 +438,7 @@ class _SettingsReader:
         for key, value in table.items():
             if f"{name}.{key}" in _VALIDATORS:
                 continue  # A subsection such as `[fence.agent]` is read separately.
-            if (name, key) == ("driver", "error_gate"):  # The doctor of 0.9 has written `true`.
+            if (name, key) == ("driver", "error_gate"):  # Stored files may have `true`.
                 if value is not True:
                     text = "driver.error_gate: arrays always have error gates; remove this line"
                     self._add_error(name, key, text)

@@ -134,16 +134,10 @@ def is_spread(info: FailoverInfo) -> bool:
     return any(x.node not in ("", info.owner) or x.state == "waiting" for x in info.guests)
 
 
-def _holders(info: FailoverInfo) -> tuple[str, ...]:
-    """A daemon of the previous release names only the owner and the peer."""
-    return info.holders or tuple(filter(None, (info.owner, info.peer)))
-
-
 def hosts_of(info: FailoverInfo) -> tuple[str, ...]:
     """Return the owner, and each other node on which a guest has its place."""
     used = {info.owner, *(one.node for one in info.guests)}
-    is_split = info.migration == "split"
-    return tuple(one for one in _holders(info) if one in used or is_split)
+    return tuple(one for one in info.holders if one in used)
 
 
 def listed(names: Sequence[str]) -> str:
@@ -189,11 +183,6 @@ def troubled_guests(info: FailoverInfo) -> list[GuestInfo]:
     return [one for one in info.guests if is_served and one.state in _GUEST_TROUBLES]
 
 
-def is_held(guest: GuestInfo, info: FailoverInfo) -> bool:
-    """Return whether a migration keeps the guest from being started or restarted."""
-    return bool(info.migration) and (guest.is_moving or not guest.node) and guest.state != "waiting"
-
-
 def guest_text(guest: GuestInfo, info: FailoverInfo) -> str:
     return _guest_event(guest, _GUEST_TROUBLES[guest.state], info)
 
@@ -205,7 +194,7 @@ def crash_text(guest: GuestInfo, info: FailoverInfo) -> str:
 
 
 def _guest_event(guest: GuestInfo, event: str, info: FailoverInfo) -> str:
-    where = "" if guest.state == "waiting" else f" on {guest.node or ' or '.join(_holders(info))}"
+    where = "" if guest.state == "waiting" else f" on {guest.node or ' or '.join(info.holders)}"
     text = f"the guest {guest.name} {event}{where}"
     return f"{text}: {guest.detail}" if guest.detail else text
 
@@ -225,7 +214,7 @@ def unwatched_text(info: FailoverInfo) -> str | None:
 def unwatched_hosts(info: FailoverInfo) -> tuple[str, ...]:
     """Return the nodes on which libvirt may not be answering."""
     nodes = {one.node for one in info.guests if one.state in ("unwatched", "ended")}
-    return tuple(one for one in _holders(info) if one in nodes or "" in nodes)
+    return tuple(one for one in info.holders if one in nodes or "" in nodes)
 
 
 def guest_lines(info: FailoverInfo) -> list[str]:
@@ -302,10 +291,6 @@ def state_text(info: FailoverInfo) -> str:
 
 
 def _migration_text(info: FailoverInfo) -> str:
-    if info.migration == "split":
-        return ""
-    if info.migration == "ending":
-        return f", releasing {info.peer}"
     if info.step:
         return ""
     moving = [one.name for one in info.guests if one.is_moving]

@@ -45,7 +45,6 @@ class Send:
     to: NodeId
     message: Message
     urgent: bool = False
-    level: int = 0  # a feature level that the peer can decode, even if it offers a lower one
 
 
 @dataclass(frozen=True, slots=True)

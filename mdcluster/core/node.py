@@ -37,7 +37,6 @@ from mdcluster.core.local.watchdog_deadline import WatchdogDeadline
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.changes import Change, FailureKind, NoteBadSectors, StartArray, StopArray
 from mdcluster.core.model.cluster import ClusterState, Entry, Tombstone, Voter
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import required_level
 from mdcluster.core.model.hazards import Hazards
 from mdcluster.core.model.ids import (
@@ -413,16 +412,11 @@ class Node:
             self._end_transfer()
 
     def _end_transfer(self) -> None:
-        """Name the successor. One of an earlier feature level would take that for the end of all
-        writes, so it has to win an election instead if a write still hangs."""
+        """Name the successor, and tell it whether a write still hangs."""
         if self.election.transfer_target is None:
             return
         self._begin_write_grace()
-        writing = self.is_writing
-        if writing and not self.stable_state.cluster.supports(Feature.UNFINISHED_WRITES):
-            self.election.step_down("the transfer of the writer role timed out")
-        else:
-            self.election.complete_transfer(writing=writing)
+        self.election.complete_transfer(writing=self.is_writing)
 
     def _begin_write_grace(self) -> None:
         """Keep the arrays writing after this writer has given up its role, and so its lease."""

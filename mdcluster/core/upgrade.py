@@ -8,7 +8,6 @@
 * A node with `feature_level_max` offers no higher level, as the previous release would. So one such
   node holds the whole cluster, under a writer of either release, and keeps the way back open. The
   setting never lowers a level that the cluster has reached, and holds none below the floor.
-* A held node still hears its peers' hazards, because a fence must not end early at any level.
 * A change that needs a higher level than the cluster may use is refused.
 * A node follows the timings of the newest cluster entry that it has stored.
 * The writer begins a change of timings once the settings files of all voters agree. It completes
@@ -18,7 +17,6 @@
 `writer/upgrade_reconciler.py` has the writer's side.
 """
 
-import re
 from collections.abc import Callable, Collection
 from dataclasses import replace
 
@@ -32,7 +30,6 @@ from mdcluster.core.messages import NodeProfile
 from mdcluster.core.model.changes import Change, Reconfigure
 from mdcluster.core.model.cluster import ClusterState, Entry
 from mdcluster.core.model.cures import steps_to_raise_level
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL, MAX_FEATURE_LEVEL, required_level
 from mdcluster.core.model.ids import CLUSTER_KEY, Incarnation, NodeId
 from mdcluster.core.model.reasons import Code, Refusal
@@ -42,8 +39,6 @@ from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.timing import Timing
 
 TIMER = "profile"
-_HAZARDS = Feature.RECORDED_HAZARDS
-_FIRST_RELEASE_WITH_HAZARDS = [0, 10]
 
 
 def offered_level(config: NodeConfig, cluster: ClusterState) -> int:
@@ -109,23 +104,11 @@ class Upgrade:
         self._send_profile_to(ev.incarnation.node)
 
     def on_profile(self, sender: Incarnation, msg: NodeProfile) -> None:
-        is_first = sender.node not in self.profiles
         self.profiles[sender.node] = msg
         self._connections.hazards[sender.node] = msg.hazards
-        if is_first and self._env.config.hazards and self._is_held_below_hazards(sender.node):
-            self._send_profile_to(sender.node)  # The first one was encoded without the hazards.
-
-    def _is_held_below_hazards(self, peer: NodeId) -> bool:
-        """Return whether the peer's release decodes a profile's fence hazards, although the peer
-        offers a feature level without them, as it may with `feature_level_max`."""
-        if peer not in self.profiles or _HAZARDS.exists_at(self.feature_levels[peer]):
-            return False
-        release = [int(number) for number in re.findall("[0-9]{1,9}", self.profiles[peer].version)]
-        return release >= _FIRST_RELEASE_WITH_HAZARDS
 
     def _send_profile_to(self, peer: NodeId) -> None:
-        level = _HAZARDS.level if self._is_held_below_hazards(peer) else 0
-        self._env.emit(Send(peer, self._own_profile(), urgent=True, level=level))
+        self._env.emit(Send(peer, self._own_profile(), urgent=True))
 
     def on_timing_changed(self, ev: TimingChanged) -> None:
         if not self.overrides_committed_timing:

@@ -76,11 +76,6 @@ def with_adopted_mode(
     if exclusive is False or (exclusive is None and stays_shared(change, commits)):
         return request
     name, owner = change.state.name, _require_voter(view, "adopt an exclusive array")
-    # That release would answer that the members have changed, and to try again.
-    if view.writer and dict(view.versions).get(view.writer, "").startswith("0.9."):
-        cause = f"cannot adopt {name} as an exclusive array while the writer runs mdcluster 0.9"
-        cure = Hint("run ", mdcadm("--transfer", view.name), " first")
-        raise RequestError(Refusal(Code.NEEDS_UPGRADE, cause, cure))
     note = Hint(
         f"{name} is exclusive, and runs only on {view.name}; only if it holds a cluster file "
         "system or the like, run ",

@@ -33,8 +33,8 @@ from mdcluster.failover.model.guests import (
     MoveOutlook,
     PowerRequest,
     PreparedGuests,
+    SetOffer,
 )
-from mdcluster.failover.model.questions import WholeMove
 from mdcluster.failover.model.stacks import StorageStack
 from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime.remote import ArgumentFormat, RemoteCall
@@ -161,11 +161,6 @@ FAILOVER_STACK: Final = RemoteCall("failover_stack", _LINES, record(StorageStack
 """The layers and mounts on the arrays with these names."""
 FAILOVER_USERS: Final = RemoteCall("failover_users", _WORD, TEXTS)
 """The users of the arrays of the failover with this key, besides its services."""
-FAILOVER_MIGRATION_CHECK: Final = RemoteCall(
-    "failover_migration_check",
-    ArgumentFormat[WholeMove](lambda text: WholeMove(*text.partition("/")[::2]), "/".join),
-    FINDING,
-)
 
 # --- the guest area ----------------------------------------------------------------------------
 
@@ -184,9 +179,7 @@ GUESTS_CHECK: Final = RemoteCall("pool_check", _WORD, TEXTS)
 GUESTS_PROBLEMS: Final = RemoteCall("pool_problems", _WORD, TEXTS)
 """The obstacles to a takeover that only a holder of the failover with this key can see."""
 GUESTS_SAFEGUARDS: Final = RemoteCall("guests_safeguards", _NONE, TEXTS)
-"""What the node lacks of libvirt's hook and the guests' udev rule. 0.9 does not have this call."""
-GUESTS_ARRIVAL_CHECK: Final = RemoteCall("guests_arrival_check", _WORD, FINDING)
-"""Why the guests of the failover with this key could not migrate to the node."""
+"""What the node lacks of libvirt's hook and the guests' udev rule."""
 GUESTS_DEPARTURE: Final = RemoteCall("guests_departure", _as_json(MoveCheck), record(MoveOutlook))
 """What keeps running guests from leaving the node in a live migration."""
 GUESTS_ARRIVAL: Final = RemoteCall("guests_arrival", _as_json(MoveCheck), record(MoveOutlook))
@@ -204,3 +197,4 @@ GUESTS_RUNNING_XML: Final = RemoteCall(
     TEXT,
 )
 """A guest's XML as it runs on the node, without passwords, or '' if it does not run there."""
+GUESTS_FROM_SETS: Final = RemoteCall("guests_from_sets", _as_json(GuestRequest), record(SetOffer))

@@ -19,7 +19,6 @@ import msgpack  # type: ignore[import-untyped]
 
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.rules.failover.lifecycle import failover_of
@@ -136,8 +135,6 @@ class GuestArea:
         cluster, state = self._committed(CLUSTER_KEY), self._committed(array)
         if not isinstance(cluster, ClusterState) or not isinstance(state, ArrayState):
             raise GuestAreaError("the writer is changing; try again")
-        if not cluster.supports(Feature.GUEST_AREA):
-            raise GuestAreaError("guests are stored on the members once all nodes are upgraded")
         failover = failover_of(cluster, array)
         runs_array = any(one.node == caller for one in state.running)
         if failover is None or caller not in holders(failover) or not runs_array:

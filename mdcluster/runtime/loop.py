@@ -335,8 +335,7 @@ class Runtime:
         if effect.to == self.me.node:
             self.feed(events.Received(self.me, message))
             return
-        offered = self._peer_feature_levels.get(effect.to, MAX_FEATURE_LEVEL)
-        key = message, max(offered, effect.level)
+        key = message, self._peer_feature_levels.get(effect.to, MAX_FEATURE_LEVEL)
         if self._last_encoded[0] != key:  # A heartbeat or commit is encoded once for all peers.
             try:
                 self._last_encoded = (key, _encode(*key))

@@ -3,9 +3,9 @@
 import pytest
 
 from tests import released
-from tests.cluster.support.commands import assert_succeeded, create, mdcadm, refusal
+from tests.cluster.support.commands import assert_succeeded, mdcadm, refusal
 from tests.cluster.support.guests import Hypervisors
-from tests.cluster.support.mixed_releases import CURRENT_PYTHON, MixedCluster, ReleaseDaemon
+from tests.cluster.support.mixed_releases import CURRENT_PYTHON, ReleaseDaemon
 
 pytestmark = pytest.mark.cluster
 
@@ -24,7 +24,7 @@ def test_guests_are_checked_copied_and_migrated_between_the_releases(tmp_path, o
         for daemon in cluster.daemons.values():
             daemon.python = old
         cluster.start_all()
-        cluster.protect("web", "db")  # A mixed cluster refuses a new list of guests.
+        cluster.protect("web", "db")
         for node in sorted(cluster.daemons.keys() - set(old_nodes)):
             cluster[node].stop()
             cluster[node].python = CURRENT_PYTHON
@@ -45,18 +45,3 @@ def test_guests_are_checked_copied_and_migrated_between_the_releases(tmp_path, o
         assert "cannot be read" not in cluster.report("--doctor")
         for daemon in cluster.daemons.values():
             assert "Traceback" not in daemon.log_text
-
-
-@pytest.mark.extended
-def test_an_exclusive_adoption_asks_for_a_writer_of_this_release(tmp_path):
-    with MixedCluster(tmp_path) as cluster:
-        cluster["a"].python = released.install(tmp_path / "old", released.PREVIOUS)
-        cluster["b"].python = cluster["c"].python = CURRENT_PYTHON
-        cluster.start_all()
-        legs = [str(cluster.image(name, 8)) for name in "xy"]
-        create(cluster, "b", "r", legs, "--assume-clean")
-        for words in (("--stop", "r"), ("--release", "r"), ("--transfer", "a")):
-            assert_succeeded(mdcadm(cluster, "b", *words))
-        assert "run mdcadm --transfer b first" in refusal(cluster, "b", "--adopt", *legs)
-        assert_succeeded(mdcadm(cluster, "b", "--transfer", "b"))
-        assert "is exclusive" in assert_succeeded(mdcadm(cluster, "b", "--adopt", *legs))

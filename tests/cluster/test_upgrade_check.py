@@ -109,7 +109,7 @@ def test_the_package_runs_its_own_check_before_it_is_unpacked(tmp_path):
     scripts = set((tmp_path / "deb").iterdir())
 
     def preinst():
-        line = "mount --bind etc /etc && deb/preinst upgrade 0.9.0"
+        line = "mount --bind etc /etc && deb/preinst upgrade 0.10.0"
         options = {"cwd": tmp_path, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
         done = subprocess.run(["unshare", "-rm", "sh", "-c", line], check=False, **options)
         assert done.returncode == bool(done.stderr), done.stderr

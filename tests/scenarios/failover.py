@@ -129,10 +129,6 @@ class FailoverCommands:
         guests.loses_reply = {guest} if how == "loses-reply" else set()
         guests.hangs = (guest, how.removeprefix("hangs-"))
 
-    def do_redefine(self, name, array, digest):
-        """`redefine b r0 v2`: the user edits a guest of the group on that host."""
-        self._host(name).agent.definitions[array] = digest
-
     def do_guests(self, array):
         """`guests r0` prints the guests on each host that serves the group."""
         for name, host in self.hosts.items():
@@ -140,8 +136,7 @@ class FailoverCommands:
                 pool = agent.guests.pools[array]
                 states = [f"{one.name} {one.state}" for one in agent.guests.statuses(array)]
                 states += [f"{x} paused" for x in pool.names if x in agent.guests.arrivals]
-                source = "the array" if pool.is_in_area else agent.definitions[array]
-                self._print(f"{name}: {', '.join(states) or 'no guest'}; from {source}")
+                self._print(f"{name}: {', '.join(states) or 'no guest'}; from the array")
 
     def do_no_carrier(self, array, *names):
         """`no-carrier r0 a b`: only on these hosts, the link with the group's address is down."""
@@ -168,7 +163,6 @@ class FailoverCommands:
                 f"fault: {group.problem}" if group.has_fault else group.problem,
                 group.failed_move and f"went back: {group.failed_move}",
                 group.former_services and "changing",
-                (migration := group.migration) and f"{migration.phase} with {migration.peer.node}",
                 (move := group.move) and f"{move.phase} from {move.source} to {move.target}",
                 *(f"{x.ownership.stage} on {x.ownership.owner.node}" for x in group.holdings),
                 group.failed_change and f"undone: {group.failed_change}",
@@ -226,8 +220,8 @@ class FailoverCommands:
         return failover_of(self.world.newest("cluster").state, array)
 
     def is_phase(self, array, phase):
-        """`phase r0 split`, or `phase r0 none` if there is no migration or move."""
-        move = self._group(array).migration or self._group(array).move
+        """`phase r0 sending`, or `phase r0 none` if there is no move."""
+        move = self._group(array).move
         return phase == (move.phase if move else "none")
 
     def is_may_change(self, array, *names):
@@ -267,13 +261,26 @@ class FailoverCommands:
         services = model.Services(tuple(volumes), options.get("address", ""), guests=guests)
         services = replace(services, libvirt="libvirt" in words)
         config = model.FailoverConfig(services, nodes, preferred, "reboot" in words)
-        return SetFailover(config, options.get("definitions", ""), options.get("importer", ""))
+        return SetFailover(config, importer=options.get("importer", ""))
 
     def change_old_candidates(self, array, nodes):
         """`old-candidates r0 a,b` stores these candidates unchecked, as an earlier release did."""
         group = self._group(array)
         config = replace(group.config, nodes=tuple(nodes.split(",")))
         return AdvanceFailover(group, replace(group, config=config))
+
+    def change_old_sets(self, array):
+        """`old-sets r0` stores the failover as one whose guests are in the state directories."""
+        group = self._group(array)
+        return AdvanceFailover(group, replace(group, definitions="v1", pool=None, places=None))
+
+    def change_old_migration(self, array, name, how="split"):
+        """`old-migration r0 c [preparing]` stores the holder c as the peer of a `Migration`."""
+        group, peer = self._group(array), self._live(name).incarnation
+        holding = group.holdings[0].ownership if group.holdings else None
+        migration = model.Migration(peer, model.Phase(how), holding)
+        old = replace(group, migration=migration, holdings=(), pool=None, places=None)
+        return AdvanceFailover(group, replace(old, turn=group.turn + 1))
 
     def change_failover_mode(self, array, mode):
         return SetFailoverMode(array, model.Mode(mode))

@@ -11,7 +11,7 @@ from typing import Any
 from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
 from mdcluster.core.config import NodeConfig, StoredState
-from mdcluster.core.messages import NodeProfile, Vote
+from mdcluster.core.messages import Vote
 from mdcluster.core.model.array import SyncLimits
 from mdcluster.core.model.cluster import ClusterState, Entry, HardState
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
@@ -28,7 +28,6 @@ from tests.scenarios.md import EFFECT_HANDLERS, Md
 from tests.scenarios.script import ScenarioError
 from tests.scenarios.watchdog import Watchdog
 from tests.scenarios.world import STEP_MS, Envelope, World
-from tests.sim.held_levels import as_received
 from tests.support.service_agent import AGENT_EFFECTS, ServiceAgent
 from tests.support.stored_levels import found_at_level
 
@@ -249,8 +248,6 @@ class Host(Md):
         to = self.world.hosts.get(str(effect.to))
         start = to.starts if to is not None and to.arrays_outlive_daemon else None
         message = effect.message
-        if isinstance(message, NodeProfile) and to is not None and to is not self:
-            message = as_received(message, max(to.feature_level_max, effect.level))
         envelope = Envelope(self.incarnation, effect.to, message, start)
         # Do not log the empty vote that a voter sends to itself once its real vote is durable.
         if type(message) is not Vote or message != Vote(message.term, False, "", (), ()):

@@ -12,7 +12,6 @@ from mdcluster.core.events import PeerDown, PeerUp, Received
 from mdcluster.core.messages import Message
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import Entry
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import (
     ZERO_VERSION,
     ArrayId,
@@ -116,7 +115,7 @@ class World:
         self.leave_records = []
         self.sites = {}  # the site of each host and disk, by name
         self.witness = None
-        self.guest_storage = GuestStorage(self._has_guest_areas)
+        self.guest_storage = GuestStorage()
         self.founding_level: int | None = None  # set if an earlier release founds the cluster
         self.preemption = False
         self.preemption_aborts = True
@@ -220,9 +219,6 @@ class World:
                     f"{self.now_ms} ms: {writer.name} copies {array} {formatting.span(lo, hi)}, "
                     f"{host.name} holds only {formatting.span(held_lo, held_hi)}"
                 )
-
-    def _has_guest_areas(self) -> bool:
-        return self.newest("cluster").state.supports(Feature.GUEST_AREA)
 
     def newest(self, key: str) -> Entry | None:
         """Return the newest entry for `key` that any live node has stored."""

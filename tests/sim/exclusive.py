@@ -39,7 +39,7 @@ def check_start(world, host, state):
     migrates = any(c.migrate and c.node == user.node for c in starts for user in users)
     groups = world.failovers.groups if world.failovers else ()
     groups = [one for one in groups if state.uuid in one.arrays]
-    others = max([migrates, *(bool(one.migration) + len(one.holdings) for one in groups)])
+    others = max([migrates, *(len(one.holdings) for one in groups)])
     newest = world.check.committed_newest[state.uuid].state  # `state` may be outdated
     listed = any(all(user.incarnation in s.running for user in users) for s in (state, newest))
     if len(users) > 1 + others * listed:

@@ -53,7 +53,7 @@ class Failovers:
 
     def __init__(self, actions, run):
         self.run, self.world, self.rng, self.actions = run, run.world, run.rng, actions
-        self.storage = GuestStorage(partial(self.world.supports, Feature.GUEST_AREA))
+        self.storage = GuestStorage()
         self.agents = {host: ServiceAgent(host.clock_ms, self.storage) for host in self.world.hosts}
         self._told = {}  # by host: its daemon's start, and the last event that this daemon got
         self._seen = {}
@@ -113,7 +113,7 @@ class Failovers:
         return [host for host, agent in self.agents.items() if agent.serves(key)]
 
     def _check_never_two(self):
-        holders = {one.key: 1 + bool(one.migration) + len(one.holdings) for one in self.groups}
+        holders = {one.key: 1 + len(one.holdings) for one in self.groups}
         for key in self.world.workload.arrays:
             if len(servers := self.servers(key)) > holders.get(key, 1):
                 self.world.check.fail(f"(13) {key} is served twice: {[x.name for x in servers]}")

@@ -124,15 +124,14 @@ class GuestChecks:
         hosts = {x: host for host, agent in agents.items() for x in agent.guests.executing()}
         if wanted != hosts.keys() & {*keys.values()}:
             yield f"the guests do not run as recorded, but {sorted(hosts)} do"
-        if group.migration or group.move or group.next_owner:
+        if group.move or group.next_owner:
             yield "a move does not end"
         notes = guest_notes(group).values()
         if any(x.substate or x.state is GuestState.UNSTARTED for x in notes):
             yield "a guest's trouble outlasts its start"
         if {(guest, host.name) for guest, host in hosts.items()} & failed_guest_starts(group):
             yield "a guest's failed start outlasts its success"
-        if self._storage.has_areas():
-            yield from self._flaws_of_places(group, hosts)
+        yield from self._flaws_of_places(group, hosts)
 
     def _flaws_of_places(self, group, hosts):
         area = self._storage.areas.get(group.key)

@@ -7,8 +7,7 @@ from random import Random
 from mdcluster.core.effects import ControlServices
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import Evacuate, MoveFailover, MoveGuests, SetDrained, SetFailover
-from mdcluster.core.model.failover import GuestState, Phase
-from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL, required_level
+from mdcluster.core.model.failover import GuestState
 from mdcluster.core.model.places import MovePhase
 from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.guests import guest_names
@@ -43,7 +42,7 @@ PLACE_ACTIONS = (
 GUEST_FAULTS = ("fail_guest_start", "crash_guest")
 MINIMUM_COUNTS = {f"strikes, {step}": 0.001 for step in STEPS}
 MINIMUM_COUNTS |= {"guests, resumed": 0.1, "guests, shut down": 0.02, "guests, reply lost": 0.004}
-MINIMUM_COUNTS |= {"migrations, over": 0.01, "moves, over": 0.15, "moves, of the role": 0.05}
+MINIMUM_COUNTS |= {"moves, over": 0.15, "moves, of the role": 0.05}
 MINIMUM_COUNTS |= {"guests, failed starts": 0.005, "guests, crashed": 0.005}
 MINIMUM_COUNTS |= {"guests, pool changes": 0.005, "guests, anchored": 0.005}
 MINIMUM_COUNTS |= {"guests, bystanders": 0.02, "guests, taken over": 0.01}
@@ -110,13 +109,9 @@ class Migrations(Failovers):
                 self._maybe_strike(step)
 
     def _new_steps(self, old, new):
-        for kind, was, now in (
-            ("migrations", old.migration, new.migration),
-            ("moves", old.move, new.move),
-        ):
-            if (was and was.phase) != (phase := now and now.phase):
-                self._counts[f"{kind}, {phase or 'over'}"] += 1
-                yield from [phase] * bool(phase)
+        if (old.move and old.move.phase) != (phase := new.move and new.move.phase):
+            self._counts[f"moves, {phase or 'over'}"] += 1
+            yield from [phase] * bool(phase)
         self._counts["moves, of the role"] += bool(
             old.move and old.move.takes_ownership and not new.move
         )
@@ -131,7 +126,7 @@ class Migrations(Failovers):
     def _poll(self):
         super()._poll()
         for group in self.groups:
-            count = 1 + bool(group.migration) + len(group.holdings)
+            count = 1 + len(group.holdings)
             for state in filter(None, map(self.world.array, group.arrays)):
                 if len(self._holders(state)) > count:
                     self.world.check.fail(f"(13) too many nodes hold the arrays of {group}")
@@ -151,14 +146,12 @@ class Migrations(Failovers):
         for group in self.groups:
             if self.run.in_fault_phase and self._manages_pool and self.rng.random() < 0.5:
                 self.manage_pool()
-            if group.migration and group.migration.phase is Phase.SPLIT:
-                self._reunite(group)
-            elif self.run.in_fault_phase and self._is_at_rest(group):
+            if self.run.in_fault_phase and self._is_at_rest(group):
                 is_whole = group.places is None or self.rng.random() < 0.15
                 (self.move if is_whole else self.move_guests)()
 
     def _is_at_rest(self, group):
-        return self.servers(group.key) and not (group.migration or group.move)
+        return self.servers(group.key) and not group.move
 
     def move_guests(self, *, cold=False):
         group = self.rng.choice(self.groups)
@@ -176,19 +169,6 @@ class Migrations(Failovers):
 
     def evacuate(self):
         self._submit(Evacuate(self._any_host().name))
-
-    def _submit(self, change):
-        if required_level(change) <= max(self.world.feature_level, FLOOR_FEATURE_LEVEL):
-            super()._submit(change)
-
-    def _reunite(self, group):
-        """Retry the migration of a split group, or move it back, or move it cold."""
-        holders = [
-            self.world.incarnations[x] for x in (group.ownership.owner, group.migration.peer)
-        ]
-        cold = self.rng.random() < 0.3
-        target = self.rng.choice(self.world.hosts if cold else holders)
-        self._submit(MoveFailover(group.key, target.name, cold))
 
     def move_cold(self):
         group = self.rng.choice(self.groups)
@@ -310,7 +290,6 @@ class Migrations(Failovers):
         group = self.rng.choice(self.groups)
         nodes = [*places.holder_nodes(group)] if group.ownership else []
         nodes += [group.move.source, group.move.target] * 2 if group.move else []
-        nodes += [group.migration.peer.node] if group.migration else []
         hosts = [host for node in nodes for host in self.world.hosts if host.node == node]
         self._strike(self.rng.choice([*hosts, self.rng.choice(self.world.hosts)]), step)
 

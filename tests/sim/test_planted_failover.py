@@ -9,13 +9,11 @@ from mdcluster.core.local import services
 from mdcluster.core.model.failover import Cause, Duty, Holding, Stage
 from mdcluster.core.rules.failover import guests, holders, places, planning, remembered, room
 from mdcluster.core.rules.failover import lifecycle as rules
-from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.writer.failover.failed_starts import FailedStarts
 from mdcluster.core.writer.failover.reconciler import FailoverReconciler
 from tests.sim import bystanders, failover, migration, ties
 from tests.sim.catching import assert_caught
-from tests.sim.held_levels import Hold
 from tests.sim.planted import PlantedBug
 from tests.sim.swarm import RunConfig
 from tests.support.guest_host import GuestHost
@@ -30,9 +28,9 @@ def only(*actions):
     return lambda: RunConfig(script=script, faults=(), assume_clean=True)
 
 
-def with_guests(*actions, strikes=(), hold=None):
+def with_guests(*actions, strikes=()):
     script = partial(migration.Migrations, actions, strikes)
-    return lambda: RunConfig(script=script, faults=(), assume_clean=True, hold=hold)
+    return lambda: RunConfig(script=script, faults=(), assume_clean=True)
 
 
 def with_power_cuts():
@@ -70,9 +68,6 @@ def _resume_anyway(_self, name, peer):
 
 
 PLANTED_FAILOVER = {
-    "two_holders_start_guests": PlantedBug(
-        (_instead_of(migrations, Duty.SHARE, Duty.ALONE),), with_guests(hold=Hold(9)), "(13)"
-    ),
     "a_holder_starts_foreign_guests": PlantedBug(
         (_wrong_share(lambda x: replace(x, placed=x.placed + x.foreign, foreign=())),),
         with_guests(),

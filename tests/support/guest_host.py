@@ -29,8 +29,7 @@ def key_of(uuid):
 class GuestStorage:
     """The guest areas and the volumes, which all hosts share."""
 
-    def __init__(self, has_areas=lambda: False):
-        self.has_areas = has_areas  # Below feature level 10, the settings list the guests.
+    def __init__(self):
         self.areas = {}  # by group: the name of each guest
         self.memory_mib = defaultdict(lambda: GUEST_MIB)
         self.anchored = set()
@@ -66,13 +65,11 @@ class Pool:
         )
 
 
-def _share_of(order, guests):
+def _share_of(order):
     if share := order.share:
         lists = ("placed", "moving", "foreign")
         return replace(share, **{x: tuple(map(key_of, getattr(share, x))) for x in lists})
-    if order.duty is Duty.ALONE:
-        return Share("", is_owner=True, may_change=True)
-    return Share("", moving=tuple(guests))
+    return Share("", is_owner=True, may_change=True)
 
 
 class GuestHost:
@@ -216,7 +213,7 @@ class GuestHost:
     def _take_up(self, pool, order):
         storage, is_new = self.storage, pool.turn != order.turn
         if order.group not in storage.areas:
-            if order.duty is Duty.ALONE and order.services.runs_guests and storage.has_areas():
+            if order.duty is Duty.ALONE and order.services.runs_guests:
                 storage.areas[order.group] = dict(pool.names)
                 self._read_area(order)
         elif is_new or pool.unread_steps >= READING_STEPS:
@@ -224,7 +221,7 @@ class GuestHost:
         else:
             self._store(order.group)
             pool.unread_steps += 1
-        pool.turn, pool.duty, pool.share = order.turn, order.duty, _share_of(order, pool.names)
+        pool.turn, pool.duty, pool.share = order.turn, order.duty, _share_of(order)
         pool.peer = order.peer
         admitted = {*pool.share.moving} if order.duty is Duty.RECEIVE else set()
         self.admitted = self.admitted - pool.names.keys() | admitted & pool.names.keys()
@@ -258,8 +255,6 @@ class GuestHost:
     def _send_next(self, pool, order):
         """Begin to send a further guest, and return whether there is one."""
         for guest in pool.names:
-            if pool.errors and not order.share:
-                break  # An agent of level 9 ends at the first failure.
             if guest not in pool.share.moving or guest in pool.errors or not self.is_live(guest):
                 continue
             if guest in self.storage.anchored and not pool.share.is_cold:

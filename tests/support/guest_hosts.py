@@ -2,7 +2,8 @@
 
 import os
 
-from mdcluster.core.model.failover import Action
+from mdcluster.core.model.failover import Action, Duty
+from mdcluster.core.model.places import Share
 from mdcluster.failover.guests.blobs import Blobs
 from mdcluster.failover.guests.bundles import decode
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
@@ -111,10 +112,14 @@ class GuestHost(MockLibvirt):
                 self.blobs.put(data)
             self.mailbox.write(plan._replace(pools=(order,)))
 
-    def assign(self, turn, duty, peer="", share=None):
+    def assign(self, turn, duty, peer="", share=None, *, moving=GUESTS):
+        """Without a `share`, the host owns all guests but the `moving` ones."""
+        if share is None and duty is not Duty.ALONE:
+            share = Share(self.name, (), tuple(map(guest_uuid, moving)), is_owner=True)
         plan = self.mailbox.plan()
         job = plan.jobs[0]._replace(assignment=Assignment(turn, duty, peer, share))
-        self.mailbox.write(plan._replace(jobs=(job,)))
+        order = plan.pools[0]._replace(is_import=False)  # No guest moves during an import.
+        self.mailbox.write(plan._replace(jobs=(job,), pools=(order,)))
         self.read_area()
 
     def note(self, guest):

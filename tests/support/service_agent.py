@@ -37,7 +37,6 @@ class ServiceAgent:
         self.orders = {}  # the latest `RUN` of each group
         self.services = {}  # of each started group
         self.guests = GuestHost(lambda: self.has_lease, storage or GuestStorage())
-        self.definitions = {}  # of each group, as it was started or as the user has edited them
 
     @property
     def observed(self):
@@ -52,7 +51,6 @@ class ServiceAgent:
         return agent
 
     def _shown(self, status):
-        status = replace(status, definitions=self.definitions.get(status.group, ""))
         if status.state is ServiceState.STARTING:
             return replace(status, step=self.step)
         has_fault = status.state is ServiceState.UP and status.group in self.without_carrier
@@ -126,7 +124,6 @@ class ServiceAgent:
     def _run(self, order):
         self.guests.open(order)
         self.services[order.group] = order.services
-        self.definitions[order.group] = order.definitions
 
     def install(self, group, guest, name=""):
         """Do as virt-install does on the owner."""

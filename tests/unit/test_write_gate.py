@@ -168,7 +168,6 @@ MODULES_THAT_WRITE = {
     "mdcluster/failover/guests/packing.py": "a guest's files in libvirt's directories",
     "mdcluster/failover/guests/permits.py": "the hook's permits, in the run directory",
     "mdcluster/failover/guests/receipts.py": "what libvirt had, in the state directory",
-    "mdcluster/failover/guests/sets.py": "the bundles of release 0.9, in the state directory",
     "daemon/shutdown_guard/deadline.py": "the SysRq trigger, and its own command line",
     "daemon/shutdown_guard/guard.py": "the flags of network interfaces in sysfs",
     "daemon/storage_test/context.py": "what a storage test must clean up, in the state directory",

@@ -1,6 +1,5 @@
 """Two installed hosts, whose Debian package is upgraded step by step under a running failover."""
 
-import re
 from itertools import pairwise
 
 import pytest
@@ -18,7 +17,6 @@ from tests.vm.cluster.upgrades import (
     install_first,
     until_level,
 )
-from tests.vm.lab.accelerator import uses_uml
 
 LAB = installed_lab_args(64) | {"append": database.LAB["append"]}
 *_, OLDER, PREVIOUS = released.RELEASES
@@ -33,11 +31,6 @@ STALE_FILES = """
 dpkg -L mdcluster | sort >/tmp/owned
 find /usr/lib/mdcluster /usr/lib/python3/dist-packages -path '*mdcluster*' -type f ! -name '*.pyc' |
     sort | comm -23 - /tmp/owned
-"""
-WRITE_CACHES = """
-for disk in d1 d2; do
-    echo /sys/block/$(basename $(readlink /dev/disk/lab/$disk))/queue/write_cache
-done
 """
 
 
@@ -57,12 +50,6 @@ def until_runs_on(hosts, guest):
 def install_with_app(lab, package):
     install_first(lab, package)
     lab.each(lambda guest: guest.write_text("/etc/systemd/system/app.service", UNIT))
-
-
-def from_changelog(command):
-    newest = (released.ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
-    assert f"`{command}`" in newest.split("\n### ")[1]
-    return command
 
 
 def refusal(guest):
@@ -137,57 +124,3 @@ def test_the_services_run_through_an_upgrade_and_then_move(package, tmp_path, la
     standby.power_cut()
     until_runs_on(hosts, owner)
     load.verify(owner)
-
-
-def switch_keys_on(hosts):
-    keys = hosts.lab.each(lambda guest: shell(guest, from_changelog("mdclusterd --keygen")).strip())
-    for guest, key in zip(hosts.lab.guests, keys, strict=True):
-        hosts.each(f"sed -i --follow-symlinks '/ {guest.name}$/s/$/ {key}/' /etc/clusterips")
-    for guest in hosts.lab.guests:
-        shell(guest, from_changelog("mdcadm --reload"))
-    for guest in hosts.lab.guests:
-        hosts.wait_for(guest, from_changelog("mdcadm --cluster") + " | grep -w encrypted")
-
-
-@pytest.mark.kernel("6.12")
-def test_a_cluster_without_keys_and_with_a_cache_follows_the_changelog(package, tmp_path, lab):
-    """The new daemon switches off the cache of QEMU's disks. That of User-Mode Linux's stays on."""
-    install_with_app(lab, released.build_package(tmp_path / PREVIOUS, PREVIOUS))
-    hosts, (owner, standby) = InstalledCluster(lab), lab.guests
-    hosts.private = []
-    caches = f"$({WRITE_CACHES})"
-    hosts.each(f"echo write back | tee {caches}; rm /var/lib/mdcluster/self-test.json")
-    hosts.install(host_files="echo '# password = 1234' >>/etc/mdcluster.toml")
-    shell(owner, database.MAKE_FILE_SYSTEM + HAND_OVER)
-    until_runs_on(hosts, owner)
-    process, load = main_pid(owner, "app"), FileLoad(hosts, owner)
-
-    deliver(lab, package)
-    refusals = lab.each(refusal)
-    switch_keys_on(hosts)
-    for guest, said in zip(lab.guests, refusals, strict=True):
-        cures = re.findall(r"(?m)^ +\d+\. (.*)", said)
-        declarations = re.findall(r"echo write through \| tee(?: /sys/block/ubd\S+)+", said)
-        assert sum("mdclusterd --keygen" in cure for cure in cures) == 1, said
-        assert len(cures) - 1 == len(declarations) == 2 * uses_uml(), said
-        for command in declarations:
-            shell(guest, command)
-    load.progress()
-
-    for guest in (standby, owner):
-        assert "mdcluster.toml to other users" in shell(guest, INSTALL)
-        follow_the_manual(hosts, guest, first_step=1)
-        load.progress()
-    until_level(hosts, MAX_FEATURE_LEVEL)
-    until_runs_on(hosts, owner)
-    load.stop()
-    load.verify(owner)
-    print_longest_pause(owner)
-    assert {hosts.status(name).version for name in hosts.daemons} == {VERSION}
-    assert main_pid(owner, "app") == process
-    assert not hosts.detail().failover.failures and not hosts.fenced()
-    assert list(hosts.members().values()) == ["in_sync", "in_sync"]
-    assert shell(owner, f"cat {caches}") == "write through\n" * 2
-    for guest in lab.guests:
-        assert shell(guest, "stat -Lc %a /etc/mdcluster.toml") == "600\n"
-        assert "Traceback" not in guest.run("journalctl --no-pager -u 'mdcluster*'").out

@@ -19,26 +19,18 @@ from tests.vm.cluster.upgrades import deliver, follow_the_manual, install_first,
 
 LAB = machines.LAB
 pytestmark = pytest.mark.kernel("6.12")
-COPIED_RULE = "/etc/udev/rules.d/63-mdcluster-guests.rules"
-# These commands are from the libvirt recipe of 0.9.
-OLD_SETUP = f"""
-cd /usr/share/mdcluster/examples
-install -D -m 755 libvirt-qemu-hook /etc/libvirt/hooks/qemu.d/mdcluster
-cp 63-mdcluster-guests.rules {COPIED_RULE}; udevadm control --reload
-systemctl restart libvirtd
-"""
 
 
 def protect_with_previous_release(hosts, owner):
     machines.install_libvirt(hosts.lab)
     hosts.use_keys()
     with hosts.hiding_self_test():
-        InstalledCluster.install(hosts, host_files=OLD_SETUP)
+        InstalledCluster.install(hosts, host_files="systemctl restart libvirtd")
     shell(owner, machines.POOL)
     for name in NAMES:
         machines.define_on_volume(owner, name)
     hosts.start_guests(owner)
-    shell(owner, "mdcadm --failover pool --guest=web --guest=db")
+    shell(owner, "mdcadm --failover pool --libvirt")
     until_level(hosts, FLOOR_FEATURE_LEVEL)
 
 
@@ -51,7 +43,6 @@ def test_guests_run_through_an_upgrade_and_are_then_protected(package, tmp_path,
 
         deliver(lab, package)
         for host in (standby, owner):
-            shell(host, f"rm {COPIED_RULE}")  # The changelog asks for this.
             follow_the_manual(hosts, host)
             hosts.verify(owner)
         until_level(hosts, MAX_FEATURE_LEVEL)

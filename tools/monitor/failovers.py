@@ -9,7 +9,6 @@ from mdcluster.control.failover import (
     crash_text,
     guest_text,
     guests_named,
-    is_held,
     is_outage,
     is_spread,
     state_text,
@@ -96,7 +95,7 @@ class FailoverAlerts:
                     text = f"{crash_text(guest, info)}; see mdcadm --history {info.name}"
                     yield "GuestCrashed", info.name, text
             for guest in troubled_guests(info):
-                if guest.state == "restarting" and not is_held(guest, info):
+                if guest.state == "restarting" and not guest.is_moving:
                     continue  # Its restart is under way.
                 if guest.state == "waiting":  # Every takeover passes through this state.
                     since_ms = self._waiting_since_ms.get((info.name, guest.name), now_ms)

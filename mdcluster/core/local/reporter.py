@@ -14,7 +14,6 @@ from mdcluster.core.local.gated_writes import GatedWrites
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.suspensions import Suspensions
 from mdcluster.core.messages import NodeReport, ReportRequest
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
 
@@ -38,8 +37,7 @@ class Reporter:
     def on_request(self, sender: Incarnation, msg: ReportRequest) -> None:
         is_repeated = self._request == (sender.node, msg.term)
         self._request = sender.node, msg.term
-        may_split = self._stable_state.cluster.supports(Feature.UNFINISHED_WRITES)
-        if is_repeated and may_split and (unfinished := self._unfinished_arrays()):
+        if is_repeated and (unfinished := self._unfinished_arrays()):
             self._send(sender.node, msg.term, unfinished)
 
     def send_if_finished(self) -> None:

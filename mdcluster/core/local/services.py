@@ -40,7 +40,6 @@ from mdcluster.core.model.failover import (
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.failover import lifecycle as rules
-from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.fitness import Condition, doubtful_failovers
@@ -200,11 +199,7 @@ class LocalServices:
         me, name_of = self._env.me.node, self._env.name_of
         whole = rules.failover_of(self._stable_state.cluster, failover.key)
         assert whole is not None
-        if whole.migration:
-            duty, peer = migrations.duty_of(whole, me), whole.migration.peer.node
-        else:
-            move, duty = whole.move, places.duty_of(whole, me)
-            peer = move.target if move and move.source == me else me
+        move = whole.move
         return Order(
             failover.key,
             ownership.epoch,
@@ -214,10 +209,9 @@ class LocalServices:
             revision=ownership.revision,
             guests=guest_names(failover),
             off=guests_off(failover),
-            definitions=failover.definitions,
             turn=failover.turn,
-            duty=duty,
-            peer="" if peer == me else name_of(peer),
+            duty=places.duty_of(whole, me),
+            peer=name_of(move.target) if move and move.source == me else "",
             share=places.share_of(whole, me, name_of),
         )
 
@@ -262,6 +256,7 @@ class LocalServices:
         applied = map(self._replica.states.get, failover.arrays)
         return (
             self._readiness is not None
+            and failover.migration is None  # The other holder may have any of the guests.
             and self._is_cluster_committed
             and self._is_listed(failover, ownership)
             and rules.has_all_arrays(ownership, applied)

@@ -600,7 +600,7 @@ class SetFailover:
 
     SINCE: ClassVar[int] = 7
     config: failover.FailoverConfig
-    definitions: str = added("", since=9)  # as in `Failover`; '' keeps the existing ones
+    definitions: str = added("", since=9)  # unused; the format keeps it
     importer: str = added("", since=10)  # as in `Failover`
 
 

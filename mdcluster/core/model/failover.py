@@ -213,19 +213,21 @@ class Holding:
 
 
 class Phase(StrEnum):
-    """The steps of a migration of guests without places (`rules/failover/migration.py`)."""
+    """The steps of a `Migration`. They are only decoded."""
 
-    PREPARING = "preparing"  # The owner stops starting guests, and the peer then gets the arrays.
-    OPENING = "opening"  # The peer opens its layers.
+    PREPARING = "preparing"
+    OPENING = "opening"
     SENDING = "sending"
-    HALTING = "halting"  # The owner breaks off, since the move is no longer wanted.
-    SETTLING = "settling"  # The peer kills its stale copies, and both list their guests.
-    SPLIT = "split"  # Both have guests, and wait for a command.
-    ENDING = "ending"  # The peer stops, and gives up the arrays.
+    HALTING = "halting"
+    SETTLING = "settling"
+    SPLIT = "split"
+    ENDING = "ending"
 
 
 @dataclass(frozen=True, slots=True)
 class Migration:
+    """A move of all guests that an earlier release has stored. The writer ends it at once."""
+
     peer: Incarnation  # the holder of the arrays that is not the owner
     phase: Phase = Phase.PREPARING
     holding: Ownership | None = None  # the peer's, once it has had all arrays
@@ -258,7 +260,7 @@ class Failover:
     former_services: Services | None = added(None, since=9)
     failed_change: str = added("", since=9)  # why the owner has undone the latest change
     guests: tuple[GuestNote, ...] = added((), since=9)  # those that do not simply run
-    # Until there is a `pool`, this digest names the definitions in the hosts' state directories.
+    # The set in the hosts' state directories that has the guests, until they are converted.
     definitions: str = added("", since=9)
     migration: Migration | None = added(None, since=9)
     turn: int = added(0, since=9)  # It rises whenever a holder's `Duty` may have changed.
@@ -331,11 +333,10 @@ class Order:
     revision: int = 0  # A higher one asks the agent to change the running services.
     guests: tuple[str, ...] = ()  # those that the cluster knows; a start leaves any other one off
     off: tuple[str, ...] = ()  # the guests that a start leaves out
-    definitions: str = ""  # as in `Failover`
     turn: int = 0  # A higher one asks the agent to change its duty.
     duty: Duty = Duty.ALONE
     peer: str = ""  # the node to which this one is to send guests
-    share: Share | None = None  # Without it, a duty concerns all guests.
+    share: Share | None = None  # None if the duty is `ALONE`
 
 
 class ServiceState(StrEnum):
@@ -385,8 +386,7 @@ class ServiceStatus:
     revision: int = added(0, since=9, optional=True)
     change_error: Text = added("", since=9, optional=True)
     guests: tuple[GuestStatus, ...] = added((), since=9, optional=True)
-    # The digest of the guests' present definitions, once the other candidates have them.
-    definitions: str = added("", since=9, optional=True)
+    definitions: str = added("", since=9, optional=True)  # unused; the format keeps it
     # The agent has taken up the duty of this turn. For `SEND`, it has also finished with it.
     turn: int = added(0, since=9, optional=True)
     duty_error: Text = added("", since=9, optional=True)  # why it cannot send or receive

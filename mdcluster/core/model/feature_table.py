@@ -34,16 +34,12 @@ class Feature(Enum):
     TIE_BREAK_BIDS = 8, "Two nodes that lose each other bid on the witness for who continues."
     # It cannot read the longer bid. Its own bid would always look fit.
     FITNESS_IN_TIES = 9, "A bid says what its node could not serve, and the fitter side wins."
+    # It cannot read a quorum disk of format 2, and would lose the witness.
+    REUSED_WITNESS_SLOTS = 10, "A full quorum disk gives out the slots that no node has used."
 
     # These rows are above the floor.
 
-    RECORDED_HAZARDS = 10, "The cluster entry says which voters can be paused or suspended."
-    PROTECTED_CACHES = 10, "A member's record says that its write cache survives a power cut."
-    GUEST_AREA = 10, "A failover's guests are stored on the members of its first array."
-    UNFINISHED_WRITES = 10, "The writer role moves although a write hangs; only its array waits."
-    GUEST_REPORTS = 10, "The cluster entry has each guest's pauses, crashes and failed starts."
-    # It cannot read a quorum disk of format 2, and would lose the witness.
-    REUSED_WITNESS_SLOTS = 10, "A full quorum disk gives out the slots that no node has used."
+    SEALED_BUNDLES = 11, "With LUKS, the guest area has the guests' secrets only encrypted."
 
     def __init__(self, level: int, purpose: str) -> None:
         self.level = level

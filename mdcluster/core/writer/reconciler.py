@@ -15,7 +15,6 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import ArrayState, BitmapMode
 from mdcluster.core.model.failover import Mode
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import (
     ARRAYS_PER_MESSAGE_MAX,
     CLUSTER_KEY,
@@ -332,8 +331,6 @@ class Reconciler:
         self._next_writer_search_ms = now_ms + 1  # one search per step covers all arrays
         states = [s for _, s in self._commits.committed_arrays() if self._may_sync(s)]
         stuck = self._stuck_syncs.find(states, self._syncs.jobs)
-        if not self._stable_state.cluster.supports(Feature.UNFINISHED_WRITES):
-            stuck = {array for array in stuck if not self._hangs_here(array)}
         able = writers_for_urgent_sync(
             states,
             self._env.me.node,
@@ -357,11 +354,6 @@ class Reconciler:
         else:
             self._next_transfer_ms = self._env.now_ms + WRITER_TRANSFER_WAIT_MS
             self._commits.propose_internal(changes.TransferWriter(target))
-
-    def _hangs_here(self, array: ArrayId) -> bool:
-        """Return whether a transfer that awaits the array's last write would only time out."""
-        job = self._syncs.jobs.get(array)
-        return self._replica.is_applying(array) or (job is not None and job.is_stalled)
 
     def _has_work_to_finish(self) -> bool:
         """Return whether a transfer would cut short a re-add, or the last step of a sync. The next

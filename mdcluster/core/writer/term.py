@@ -23,7 +23,6 @@ from mdcluster.core.model.cluster import (
     ClusterState,
     Entry,
 )
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import (
     CLUSTER_KEY,
     ArrayId,
@@ -548,6 +547,4 @@ class WriterTerm:
     def await_last_writes(self) -> None:
         """Let a transfer wait for the writes in flight for as long as they keep ending."""
         if self._election.transfer_target is not None:
-            may_leave = self._stable_state.cluster.supports(Feature.UNFINISHED_WRITES)
-            wait_ms = TRANSFER_DRAIN_MS if may_leave else self._env.timing.apply_deadline_ms
-            self._env.set_timer_in((TRANSFER_TIMER,), wait_ms)
+            self._env.set_timer_in((TRANSFER_TIMER,), TRANSFER_DRAIN_MS)

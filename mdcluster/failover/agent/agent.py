@@ -34,13 +34,14 @@ from mdcluster.failover.model.questions import (
     DEPARTURE,
     FATAL_PROBLEMS,
     LOCK_GROUPS,
-    MIGRATION_OBSTACLE,
     OTHER_USERS,
     POWER,
     PROBLEMS,
+    SEAL,
     TRANSIENT,
     GuestsMove,
-    WholeMove,
+    SealAnswer,
+    SealRequest,
 )
 from mdcluster.failover.model.records import (
     HostSetup,
@@ -284,8 +285,8 @@ class Agent:
     async def _answer(self, request: object) -> object:
         if OTHER_USERS.is_asked_by(request):
             return await OTHER_USERS.reply(request, self._other_users)
-        if MIGRATION_OBSTACLE.is_asked_by(request):
-            return await MIGRATION_OBSTACLE.reply(request, self._migration_obstacle)
+        if SEAL.is_asked_by(request):
+            return await SEAL.reply(request, self._seal)
         if DEPARTURE.is_asked_by(request):
             return await DEPARTURE.reply(request, self._departure)
         if LOCK_GROUPS.is_asked_by(request):
@@ -304,12 +305,13 @@ class Agent:
         runs = [x for x in self._live_runs if x.progress.job.group == failover]
         return await runs[0].other_users() if runs else []
 
-    async def _migration_obstacle(self, move: WholeMove) -> str | None:
-        if (run := self._runs.get(move.failover)) is None or run.is_down:
-            return None
-        if obstacle := run.volumes.sharing_obstacle():
-            return obstacle
-        return obstacles.as_text(await self._departure(GuestsMove(*move, run.progress.guest_names)))
+    async def _seal(self, request: SealRequest) -> SealAnswer:
+        if (run := self._runs.get(request.failover)) is None or run.is_down:
+            return SealAnswer()
+        try:
+            return SealAnswer(await run.pool.seal(request.uuid, request.digest))
+        except GuestError as error:
+            return SealAnswer(error=str(error))
 
     async def _departure(self, move: GuestsMove) -> MoveOutlook:
         if (run := self._runs.get(move.failover)) is None or run.is_down:

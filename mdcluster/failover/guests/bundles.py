@@ -34,7 +34,7 @@ class Bundle:
     running_xml: str = ""  # with the devices that the guest runs with, if those are not in `xml`
     variables: bytes = b""  # empty if the guest has none
     tpm: Mapping[str, bytes] = field(default_factory=dict)
-    is_stub: bool = False  # The guest area had no room, so this has only the guest's name and UUID.
+    is_stub: bool = False  # It cannot start the guest: it is sealed, or the area had no room.
     sealed: bytes = b""  # the whole bundle, encrypted; the other fields then lack its secrets
 
     @cached_property

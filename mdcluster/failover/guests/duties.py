@@ -66,13 +66,11 @@ class Duties:
         others = {x: uuid for x, uuid in self._uuids.items() if not assignment.is_placed(uuid)}
         self._permits.withdraw_starts(others)
 
-    def admit_new_guests(self, *, is_fixed: bool) -> None:
-        """A guest that could not join the pool would be neither frozen nor taken over."""
+    def admit_new_guests(self) -> None:
         self._permits.withdraw(self._arrays, GuestMark.SHARED)
-        if not is_fixed:
-            save_duty(self._keeper, is_adding=True)
-            for array in self._arrays:
-                self._permits.give(array, GuestMark.TAKES_GUESTS)
+        save_duty(self._keeper, is_adding=True)
+        for array in self._arrays:
+            self._permits.give(array, GuestMark.TAKES_GUESTS)
 
     # --- confirming ----------------------------------------------------------------------------
 
@@ -96,8 +94,6 @@ class Duties:
 
     def _host_errors(self, assignment: Assignment) -> Iterator[str | None]:
         yield self._volumes.error
-        if assignment.peer and not assignment.share:
-            yield self._volumes.sharing_obstacle()
         for known in self._keeper.progress.guests if assignment.duty is Duty.YIELD else ():
             is_here = assignment.is_placed(known.uuid) or known.is_home
             if is_here and (anchor := self._volumes.anchor(known.name)):

@@ -74,9 +74,6 @@ class Handover:
         if assignment.duty is not Duty.SEND or self._saved.turn == assignment.turn:
             return []
         tried = {one.guest for one in self._saved.held_back}
-        # Without a share, no guest restarts while they are on two hosts. So all go, or none.
-        if tried and not assignment.share:
-            return []
         moving = (
             x for x, uuid in self._keeper.progress.uuids.items() if assignment.is_moving(uuid)
         )
@@ -145,7 +142,7 @@ class Handover:
         self._hold_back(*found)
         self._peers_without_tls.clear()
         send = partial(self._send, assignment=assignment, guests=guests)
-        await side_by_side(send, guests, await self._bound() if assignment.share else 1)
+        await side_by_side(send, guests, await self._bound())
 
     # --- a live migration ----------------------------------------------------------------------
 

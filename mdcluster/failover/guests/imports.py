@@ -1,6 +1,5 @@
 """The guests that `--failover` would take from this host's libvirt. All calls block."""
 
-import re
 import shlex
 from collections.abc import Collection, Mapping
 
@@ -11,6 +10,7 @@ from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.local import LocalGuests
 from mdcluster.failover.guests.packing import Packer
 from mdcluster.failover.guests.receipts import Newer, Receipts
+from mdcluster.failover.guests.sealing import without_passwords
 from mdcluster.failover.model.records import Spec
 
 
@@ -48,7 +48,7 @@ def new_guests(
                 found.append(packer.pack(guest, None).domain)
     if len(names) > GUESTS_MAX:
         raise GuestError(f"a failover has at most {GUESTS_MAX} guests; put some on another array")
-    return [re.sub(r""" passwd=("[^"]*"|'[^']*')""", "", one.xml) for one in found]
+    return [without_passwords(one.xml) for one in found]
 
 
 def _conflict(guest: str) -> str:

@@ -156,7 +156,3 @@ def summary(found: Iterable[str]) -> str | None:
     texts = [*dict.fromkeys(found)]
     more = [f"{len(texts) - _NAMED_MAX} more"] if len(texts) > _NAMED_MAX else []
     return "; ".join([*texts[:_NAMED_MAX], *more]) or None
-
-
-def as_text(outlook: MoveOutlook) -> str | None:
-    return summary(filter(None, (outlook.obstacle, *(one.text for one in outlook.guests))))

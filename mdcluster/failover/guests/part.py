@@ -160,7 +160,6 @@ class Guests(ServicePart):
         for guest in await self._pool.second_copies(self._assignment):
             log.error("guest %s: it is killed, because it belongs on another host", guest)
             self._processes.kill([guest])
-        # The notes that an agent of release 0.9 has left show no guest as at home.
         if not (order or any(x.is_home or x.state in WITH_QEMU for x in self._known.values())):
             return self._without_area()
         # A guest that joins during the query may be missing from its answer.
@@ -179,7 +178,7 @@ class Guests(ServicePart):
                     reactions[known] = reaction
         await self._act_on_all(reactions, conditions)
         if order and assignment.may_change:
-            self._duties.admit_new_guests(is_fixed=order.is_fixed)
+            self._duties.admit_new_guests()
         if not self._has_stored:  # Once the failover runs, a takeover must find its guests.
             await self._pool.follow()
             await self._until_stored()
@@ -224,7 +223,7 @@ class Guests(ServicePart):
         await self._pool.release(ended)
         if not is_due:
             await self._duties.admit(assignment)
-        # Without a share, the daemon may be too old to read the area.
+        # A host that is alone takes no guest from another, so it need not have read the area.
         elif order or not assignment.share:
             if self._volumes.is_settled:
                 await self._duties.confirm(assignment, self._handover.failures(assignment))

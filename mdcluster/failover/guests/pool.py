@@ -27,7 +27,7 @@ from typing import Final
 from mdcluster.core.model.failover import GUESTS_MAX, GuestState
 from mdcluster.failover.guests import checks
 from mdcluster.failover.guests.blobs import Blobs
-from mdcluster.failover.guests.bundles import Bundle, decode, encode
+from mdcluster.failover.guests.bundles import Bundle, decode
 from mdcluster.failover.guests.domain import Domain, GuestError
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.local import LocalGuest, LocalGuests, Scan
@@ -35,6 +35,7 @@ from mdcluster.failover.guests.notes import WITH_QEMU, GuestKeeper, assignment_o
 from mdcluster.failover.guests.packing import Packer, restore_state
 from mdcluster.failover.guests.permits import GuestMark, Permits
 from mdcluster.failover.guests.receipts import Newer, Receipts
+from mdcluster.failover.guests.sealing_keys import Sealing, SealingKeys
 from mdcluster.failover.guests.virsh import Virsh
 from mdcluster.failover.host.directory_watch import DirectoryWatch
 from mdcluster.failover.host.host import Host
@@ -103,6 +104,8 @@ class Pool:
         self._stored: dict[str, Bundle | None] = {}  # by UUID; None if it cannot be read
         self._on_arrays: dict[str, tuple[LocalGuest, bool]] = {}
         self._packed: set[str] = set()  # the UUIDs whose notes name their newest bundles
+        self._keys = SealingKeys(host, keeper)
+        self._sealings: dict[str, Sealing] = {}  # by UUID, for the bundle that was last packed
         self._tidied: object = None
         self.has_read = False
         self._directories: list[Path] = []
@@ -191,7 +194,8 @@ class Pool:
             order = None if order and order.error else order
             self._packed = set()
             try:
-                self._scan = await self.in_thread(partial(self._look, order))
+                self._scan = await self.in_thread(partial(self._load_bundles_and_scan, order))
+                await self._unseal()
                 assignment = self._assignment
                 order = order if order and order.turn == assignment.turn else None
                 self._forget_foreign(assignment, order)
@@ -209,7 +213,7 @@ class Pool:
             self._save(order, problems)
             return order
 
-    def _look(self, order: PoolOrder | None) -> Scan:
+    def _load_bundles_and_scan(self, order: PoolOrder | None) -> Scan:
         if order:
             self._stored = {uuid: self._bundle(uuid, digest) for uuid, digest in order.bundles}
             self.has_read = True
@@ -225,6 +229,27 @@ class Pool:
             with suppress(GuestError, FileNotFoundError):
                 self._bundles[digest] = decode(self._blobs.get(digest), uuid)
         return self._bundles.get(digest)
+
+    async def _unseal(self) -> None:
+        for known in self._keeper.progress.guests:
+            self._bundle(known.uuid, known.digest)
+        for digest, bundle in [*self._bundles.items()]:
+            if bundle.sealed:
+                opened = self._bundles[digest] = await self._keys.opened(bundle)
+                if self._stored.get(uuid := bundle.domain.uuid) is bundle:
+                    self._stored[uuid] = opened
+
+    async def seal(self, uuid: str, digest: str) -> str:
+        """Encrypt a bundle in the mailbox, and return the result's digest. Return '' until the
+        failover's layers and mounts are up."""
+        async with self._lock.alone():
+            if not self._is_open:
+                return ""
+            bundle = await self.in_thread(lambda: decode(self._blobs.get(digest), uuid))
+            sealing = await self._keys.sealing_for(bundle, is_alone=self._assignment.may_change)
+            if sealing.problem:
+                raise GuestError(f"guest {bundle.domain.name}: {sealing.problem}")
+            return await self.in_thread(lambda: self._blobs.put(sealing.encode(bundle)))
 
     def _last_bundle(self, known: GuestProgress) -> Bundle | None:
         return self._bundle(known.uuid, known.digest) or self._stored.get(known.uuid)
@@ -303,7 +328,7 @@ class Pool:
         )
 
     def _remove(self, known: GuestProgress, why: str) -> None:
-        if (order := self._latest_order) is None or order.is_fixed:
+        if self._latest_order is None:
             return
         log.info("guest %s: it leaves the failover, because %s", known.name, why)
         progress = self._keeper.progress
@@ -364,8 +389,6 @@ class Pool:
     def _joins(self, guest: LocalGuest, order: PoolOrder) -> bool:
         uuid, progress = guest.domain.uuid, self._keeper.progress
         stored = self._stored.get(uuid)
-        if order.is_fixed and uuid not in self._stored:
-            return False
         is_named = order.is_import and guest.name in progress.job.spec.guests
         if not (is_named or guest.name in newly_named(self._keeper) or self._is_ours(guest)):
             return False
@@ -488,15 +511,24 @@ class Pool:
         last, is_off = self._last_bundle(known), known.state is GuestState.OFF
         pack = partial(self._packer.pack, guest, last, is_off=is_off, reads_state=reads_state)
         bundle = await self.in_thread(pack)
-        if known.digest and bundle is last:
-            return
+        sealing = Sealing(is_needed=False)
+        if self._host.mailbox.plan().may_seal:
+            sealing = await self._keys.sealing_for(bundle, is_alone=self._assignment.may_change)
+        if not (known.digest and bundle is last and sealing == self._sealings.get(known.uuid)):
+            await self._store(known, bundle, last, sealing)
+        if sealing.problem:
+            raise GuestError(sealing.problem)
+
+    async def _store(
+        self, known: GuestProgress, bundle: Bundle, last: Bundle | None, sealing: Sealing
+    ) -> None:
         is_named = known.name in self._keeper.progress.job.spec.guests
         has_other_disks = last is not None and last.domain.disks != bundle.domain.disks
         if has_other_disks and not is_named and not await self._stays(bundle.domain):
             self._remove(known, "it has no disk on the arrays any more")
             return
-        digest = await self.in_thread(lambda: self._blobs.put(encode(bundle)))
-        self._bundles[digest] = bundle
+        digest = await self.in_thread(lambda: self._blobs.put(sealing.encode(bundle)))
+        self._bundles[digest], self._sealings[known.uuid] = bundle, sealing
         note(self._keeper, known.name, digest=digest)
         await self.in_thread(partial(self._receipts.put, bundle, digest))
 
@@ -557,7 +589,7 @@ class Pool:
         libvirt would refuse another guest with that name or UUID, and a user could start them.
         """
         subject = order.turn, order.known, {x: self._stored_name(x) for x in self._stored}
-        if self._tidied == subject or order.is_fixed:
+        if self._tidied == subject:
             return
         async with self._lock.alone():
             names, removed = self._stored_names(), list[bool]()
@@ -617,6 +649,8 @@ class Pool:
             raise GuestError("its definition on the array is damaged; define it with virsh define")
         if bundle.is_stub:
             cure = f"move it to {bundle.author}, where it last ran"
+            if bundle.sealed:
+                raise GuestError(f"the array has no key for its TPM and passwords; {cure}")
             raise GuestError(f"the array had no room for its definition; {cure}")
         if not known.is_home and bundle.domain.name != known.name:
             raise GuestError(_name_clash(bundle.domain.name))

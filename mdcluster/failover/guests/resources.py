@@ -40,7 +40,7 @@ class Resources:
             case Resource.PORT:
                 yield from self._port(value)
             case Resource.NETWORK_FILTER:
-                yield from self._filter(value)
+                yield from self._missing_network_filters(value)
             case Resource.UNKNOWN:
                 yield self._unchecked(f"has {value} in its XML")
             case _:
@@ -90,7 +90,7 @@ class Resources:
             cure = "give the guest another port, or let libvirt choose one"
             yield Hazard(f"{self._name} listens on the port {port}, which is in use; {cure}")
 
-    def _filter(self, first: str) -> Iterator[Blocker]:
+    def _missing_network_filters(self, first: str) -> Iterator[Blocker]:
         names = [first]
         for name in names:  # It grows by the filters that these include.
             if text := read_attribute(self._files.root, f"etc/libvirt/nwfilter/{name}.xml"):

@@ -70,7 +70,8 @@ def sealing_problems(spec: Spec, domains: Iterable[Domain]) -> Iterator[Blocker]
 
 def seal(bundle: Bundle, key: bytes | None) -> Bundle:
     xml, running_xml = map(without_passwords, (bundle.xml, bundle.running_xml))
-    shown = Bundle(bundle.author, xml, running_xml, sealed=WITHHELD)
+    # As a stub, it starts no guest with a blank TPM, even under an agent that ignores `sealed`.
+    shown = Bundle(bundle.author, xml, running_xml, is_stub=True, sealed=WITHHELD)
     if key is None:
         return shown
     plain = encode(bundle)

@@ -141,8 +141,3 @@ class GuestVolumes:
         if progress.setup.start_program:
             return PROGRAM_OBSTACLE
         return self._volumes.anchor(self._by_uuid.get(progress.uuids.get(guest, ""), ()))
-
-    def sharing_obstacle(self) -> str | None:
-        """Return why a second host cannot have all volumes, as it does without a share."""
-        has_program = bool(self._keeper.progress.setup.start_program)
-        return PROGRAM_OBSTACLE if has_program else self._volumes.sharing_obstacle()

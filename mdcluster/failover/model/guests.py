@@ -89,3 +89,12 @@ def guest_names(words: Iterable[str]) -> tuple[str, ...]:
         hint = f"give a name from virsh list --all, of at most {NAME_BYTES_MAX} bytes"
         raise RequestError(Refusal(Code.INVALID, f"invalid guest '{excerpt(invalid[0])}'", hint))
     return names
+
+
+class SetOffer(NamedTuple):
+    """A host's newest bundle of a guest that is not converted yet. It is blank if there is none."""
+
+    rank: tuple[int, ...] = ()  # The highest offer is the newest.
+    uuid: str = ""
+    bundle: tuple[str, ...] = ()  # in base64, in parts that a record's texts can hold
+    is_in_committed_set: bool = False  # This host has the set that `Failover.definitions` names.

@@ -14,7 +14,7 @@ def stamp_file(mailbox: Mailbox) -> Path:
 def stamp(pid: int) -> bytes:
     """Return the stamp that the agent with this process ID has if it runs the installed code.
 
-    The ID is part of it because an agent of 0.9 records no stamp, and leaves its predecessor's.
+    The ID keeps a predecessor's stamp from counting.
     Raise OSError if this code is no longer installed, as in the middle of an upgrade.
     """
     return f"{pid} {os.stat(__file__).st_ctime_ns}\n".encode()

@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from mdcluster.control.errors import ProtocolError
 from mdcluster.control.json_formats import FINDING, TEXT, TEXTS, JsonFormat, keyed, optional, record
 from mdcluster.control.json_records import to_json
 from mdcluster.failover.model.guests import MoveOutlook, PowerRequest
@@ -27,27 +26,27 @@ class Question[A, R]:
         return self.answer.write(await handler(self.request.read(request)))
 
 
-class WholeMove(NamedTuple):
-    failover: str  # its key
-    peer: str  # the name of the node to which the guests would migrate
-
-
 class GuestsMove(NamedTuple):
     failover: str  # its key
     peer: str
     guests: tuple[str, ...]
 
 
+class SealRequest(NamedTuple):
+    failover: str  # its key
+    uuid: str
+    digest: str  # of the plain bundle in the mailbox
+
+
+class SealAnswer(NamedTuple):
+    digest: str = ""  # of the sealed bundle; empty with an error, or until the layers are open
+    error: str = ""
+
+
 def _keyed_question[A, R](
     key: str, argument: JsonFormat[A], answer: JsonFormat[R]
 ) -> Question[A, R]:
     return Question(key, keyed(key, argument), keyed(key, answer))
-
-
-def _read_move(raw: object) -> WholeMove:
-    if len(words := TEXTS.read(raw)) != len(WholeMove._fields):
-        raise ProtocolError("expected a failover and a node")
-    return WholeMove(*words)
 
 
 _SPEC: Final = record(Spec)
@@ -61,10 +60,6 @@ FATAL_PROBLEMS: Final[Question[Spec, list[str]]] = Question(
 """The problems that would make a failover's start fail."""
 ADDRESS_CLAIMS: Final[Question[Spec, list[str]]] = _keyed_question("claims", _SPEC, TEXTS)
 """The other hosts that use a failover's addresses."""
-MIGRATION_OBSTACLE: Final[Question[WholeMove, str | None]] = _keyed_question(
-    "migration", JsonFormat(_read_move, list), FINDING
-)
-"""Why a failover's guests could not all migrate to a node, while they have no places."""
 DEPARTURE: Final[Question[GuestsMove, MoveOutlook]] = _keyed_question(
     "departure", record(GuestsMove), record(MoveOutlook)
 )
@@ -73,6 +68,10 @@ POWER: Final[Question[PowerRequest, str | None]] = _keyed_question(
     "power", record(PowerRequest), FINDING
 )
 """Start or shut down a guest that is placed here. The answer says why that is impossible."""
+SEAL: Final[Question[SealRequest, SealAnswer]] = _keyed_question(
+    "seal", record(SealRequest), record(SealAnswer)
+)
+"""Encrypt a bundle with the key inside the failover's LUKS layers."""
 LOCK_GROUPS: Final[Question[str, str | None]] = _keyed_question("lock", TEXT, FINDING)
 """Lock the volume groups of the `Join` with this key. The answer says why that is impossible."""
 OTHER_USERS: Final[Question[str, list[str]]] = _keyed_question("users", TEXT, TEXTS)

@@ -153,7 +153,8 @@ class Assignment(NamedTuple):
     `duty` says whether the host keeps, sends or receives guests, and `peer` is the node to which it
     sends them. A higher `turn` replaces the earlier assignment.
 
-    Without a `share`, all guests are placed here if the duty is `ALONE`, and else all are moving.
+    The duty `ALONE` has no `share`, and places all guests here. An agent that has lost its order
+    has neither, and treats all guests as moving.
     """
 
     turn: int = 0
@@ -243,7 +244,6 @@ class PoolOrder(NamedTuple):
     known: tuple[str, ...] = ()  # the guests in the cluster's state; any other one stays off
     off: tuple[str, ...] = ()
     is_import: bool = False  # The failover is new, and takes its guests from this host.
-    is_fixed: bool = False  # No guest joins or leaves, since the feature level is too low.
     error: str = ""  # why the guests cannot be taken from the area
     deleted: tuple[str, ...] = ()  # those of `Progress.deleted` that are gone for good
 
@@ -252,15 +252,6 @@ class ListedGuest(NamedTuple):
     name: str
     uuid: str = ""  # empty while it is unknown
     advice: str = ""  # the hook's refusal, if the guest is on another host or is moving
-
-
-class GuestOrder(NamedTuple):
-    """What an agent of release 0.9 needs in place of a `PoolOrder`."""
-
-    group: str
-    epoch: int
-    definitions: str  # the digest of the set from which the guests start
-    off: tuple[str, ...] = ()
 
 
 class Plan(NamedTuple):
@@ -273,8 +264,8 @@ class Plan(NamedTuple):
     pools: tuple[PoolOrder, ...] = ()
     guests: tuple[ListedGuest, ...] = ()  # those of the failovers that may come to this host
     array_names: tuple[str, ...] = ()  # all of the cluster's, while a failover here has guests
-    guest_orders: tuple[GuestOrder, ...] = ()
     joins: tuple[Join, ...] = ()
+    may_seal: bool = False  # Every node can open sealed bundles.
 
 
 class Change(NamedTuple):

@@ -441,10 +441,3 @@ class Volumes:
             for anchor in filter(None, map(group.anchor, sorted(needed))):
                 return anchor
         return None
-
-    def sharing_obstacle(self) -> str | None:
-        """Return why two hosts cannot both have all volumes active, or None. A live migration
-        needs that if the assignment has no `Share`, which divides the guests among the hosts."""
-        anchors = (group.anchor(name) for group in self._groups for name in group.volumes)
-        anchor = next(filter(None, anchors), None)
-        return anchor and f"{anchor}, so it cannot be active on two hosts"

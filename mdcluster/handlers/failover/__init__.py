@@ -14,8 +14,7 @@ asks whether the guests can migrate live. `arrivals.py` has the target's answer.
 On each node, `link.py` passes the core's orders and these questions to the agent (`failover/`), and
 its reports back. `launcher.py` starts the agent, and `replacement.py` replaces it after an upgrade.
 `queries.py` has the checks that the daemon runs itself. `pools.py` keeps the guests' bundles in the
-guest area. Until that has the guests of a failover from release 0.9, `set_migration.py` stands in
-for it, and `set_exchange.py` copies the bundles between the nodes as that release does.
+guest area, and `conversion.py` brings those that release 0.9 has stored into it.
 
 At a host's shutdown, `evacuation.py` migrates its guests, and `joint_shutdown.py` keeps its vote
 for the hosts that shut down with it.

@@ -84,8 +84,7 @@ class Arrivals:
         failover, found = self._failover(order.group), list[GuestObstacle]()
         target = self._node.stable_state.cluster.voter_named(order.peer)
         if failover and target and target.node:
-            moving = [x for x, place in places_by_name(failover).items() if place.is_moving]
-            guests = moving if order.share else guest_names(failover)
+            guests = [x for x, place in places_by_name(failover).items() if place.is_moving]
             check = MoveCheck.of(failover, self._node.config.name, order.peer, guests)
             try:
                 seen = await self._calls.call(target.node, GUESTS_ARRIVAL, check, _CHECK_TIMEOUT_S)

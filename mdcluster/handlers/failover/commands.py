@@ -12,7 +12,7 @@ from mdcluster.control.routine_waits import ROUTINE_MS
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
 from mdcluster.core.events import ChangeRequested
-from mdcluster.core.model.failover import GuestState, Mode, Phase, Stage
+from mdcluster.core.model.failover import GuestState, Mode, Stage
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover import places
@@ -303,7 +303,7 @@ def interruption(info: FailoverInfo, hosts: Sequence[str], *, is_cold: bool) -> 
 def _timeout_s(info: FailoverInfo, goal: Goal) -> float:
     if isinstance(goal, GuestsGoal) and (info.migration or not goal.may_be_stuck(info)):
         return _STEP_TIMEOUT_S  # The failover's problem concerns other guests.
-    if info.migration == Phase.SPLIT or (info.migration and info.problem):
+    if info.migration and info.problem:
         return _PROBLEM_TIMEOUT_S
     if not info.problem:
         return _STEP_TIMEOUT_S

@@ -6,13 +6,12 @@ from typing import override
 from mdcluster.control.failover import FailoverInfo, GuestInfo, summary
 from mdcluster.control.verbs import Verb
 from mdcluster.core.model.cures import Hint
-from mdcluster.core.model.failover import FAILURES_MAX, Cause, Mode, Phase, Stage
+from mdcluster.core.model.failover import FAILURES_MAX, Cause, Mode, Stage
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import RequestError
 from mdcluster.handlers.failover.errands import COLD_HINT, retry_hint, staying
 from mdcluster.handlers.failover.migrations import Prospect
 from mdcluster.requests.failover import MODE_BY_VERB
-from mdcluster.status.failover.guests import reunion
 from mdcluster.status.failover.reports import wait_of
 
 
@@ -66,10 +65,6 @@ class Goal:
         if is_starting and self.verb is Verb.FAILOVER_RESUME:  # on a holder other than the owner
             return False
         if info.migration and self.verb in (Verb.DRAIN, Verb.FAILOVER_MOVE):
-            if info.migration == Phase.SPLIT and info.failed_move:
-                cause = f"the guests of {info.name} are split between {info.owner} and {info.peer}"
-                cure = Hint("this ends when ", reunion(info))
-                raise RequestError(Refusal(Code.FAILED, f"{cause}: {info.failed_move}", cure))
             return False
         old = self.before
         if old and old.mode == Mode.SUSPENDED and old.problem and old.epoch == info.epoch:

@@ -18,7 +18,6 @@ from typing import Final
 from mdcluster.config.settings import Settings
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.failover import Failover, Services, Unfitness
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
 from mdcluster.core.rules.failover import places
@@ -30,10 +29,10 @@ from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
 from mdcluster.failover.guests.imports import new_guests
 from mdcluster.failover.guests.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.local import LocalGuest, LocalGuests
-from mdcluster.failover.guests.obstacles import PROGRAM_OBSTACLE
 from mdcluster.failover.guests.processes import find_qemu
 from mdcluster.failover.guests.receipts import Receipts
 from mdcluster.failover.guests.safeguards import missing_safeguards, shutdown_problem
+from mdcluster.failover.guests.sealing import sealing_problems
 from mdcluster.failover.guests.validation import Validator
 from mdcluster.failover.guests.virsh import QUERY_S, QUERY_TIMEOUT_MS, Virsh
 from mdcluster.failover.host.commands import PATH, CommandOutcome
@@ -43,7 +42,6 @@ from mdcluster.handlers.failover.pools import CALL_S, Pools
 from mdcluster.host.programs import normal_priority_prefix, run_program
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.runtime.calls import (
-    GUESTS_ARRIVAL_CHECK,
     GUESTS_CHECK,
     GUESTS_DRAFT,
     GUESTS_NEW,
@@ -96,7 +94,6 @@ class Inspector:
         calls.serve(GUESTS_PROBLEMS, self._on_problems)
         calls.serve(GUESTS_CHECK, self._on_check)
         calls.serve(GUESTS_SAFEGUARDS, self._on_safeguards)
-        calls.serve(GUESTS_ARRIVAL_CHECK, self._on_arrival_check)
 
     # --- stored failovers -------------------------------------------------------------------------
 
@@ -177,7 +174,6 @@ class Inspector:
                 found += [Hazard(x.text) for x in await check(others)]
         except MdclusterError as error:
             found = [Blocker(str(error))]
-        found += map(Hazard, self._pools.hazards(failover))
         return [*map(Blocker, self._pools.problems(failover)), *found]
 
     async def _on_problems(self, caller: NodeId, key: str) -> list[str]:
@@ -260,6 +256,7 @@ class Inspector:
 
         def of_files() -> Iterator[Problem]:
             yield from self.namesakes(key, domains, is_holder=is_holder)
+            yield from sealing_problems(spec, domains)
             for domain in domains:
                 for other in others:
                     yield from checks.straddling_problems(files, domain, spec, other, names)
@@ -342,20 +339,6 @@ class Inspector:
 
     # --- a command -----------------------------------------------------------------------------
 
-    async def _on_arrival_check(self, _: NodeId, key: str) -> str | None:
-        """Return why the guests of the failover `key` could not migrate to this host, or None.
-
-        Only two obstacles are checked: a lack of memory, and a `[failover] start_program`, which
-        cannot run on two hosts at once.
-        """
-        if (failover := failover_of(self._node.stable_state.cluster, key)) is None:
-            return None
-        if self._settings().failover.start_program:
-            return PROGRAM_OBSTACLE
-        off = guests_off(failover)
-        wanted = [one for one in self._stored(failover.key) if one.name not in off]
-        return await self._in_thread(key, partial(memory.shortfall, self._files, wanted))
-
     async def _on_prepare(self, caller: NodeId, draft: Draft) -> PreparedGuests:
         """Have each candidate check the guests in the settings that `--failover` is about to
         propose, and return each candidate's problems."""
@@ -425,9 +408,7 @@ class Inspector:
             *map(parse_domain, draft.definitions),
         ]
         newest = [*{one.uuid: one for one in domains if one.name not in off}.values()]
-        has_places = self._node.stable_state.cluster.supports(Feature.GUEST_AREA)
-        may_spread = has_places and not places.obstacle(draft.services)
-        takes_all = not may_spread or len(draft.candidates) <= 2
+        takes_all = bool(places.obstacle(draft.services)) or len(draft.candidates) <= 2
         found = await self._problems(draft.services, {}, newest, draft.source, takes_all=takes_all)
         return [*_texts(found), *await self._shutdown_problems()]
 

@@ -146,6 +146,6 @@ def _refusal(info: FailoverInfo, guest: GuestInfo) -> Refusal | None:
             f"the failover of {info.name}, which has the guest {guest.name}, is {state_text(info)}"
         )
         return Refusal(Code.CONFLICT, cause, run_first("--failover-resume", info.name))
-    if guest.is_moving or (info.migration and not guest.node):
+    if guest.is_moving:
         return Refusal(Code.BUSY, f"the guest {guest.name} is moving", "try again afterwards")
     return None

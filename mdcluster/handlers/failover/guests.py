@@ -6,7 +6,6 @@ from typing import Final
 from mdcluster.control.verbs import FailoverArgs
 from mdcluster.core.model.cluster import Voter
 from mdcluster.core.model.failover import FailoverConfig
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover.lifecycle import failover_of
@@ -35,11 +34,6 @@ async def prepare(
     failover = failover_of(view.cluster, config.services.volumes[0].array)
     if not config.services.runs_guests:
         return "", []
-    if not view.cluster.supports(Feature.GUEST_AREA):
-        if failover and failover.config.services.guests == config.services.guests:
-            return "", []
-        cause = "the list of guests cannot change until every node is upgraded"
-        raise RequestError(Refusal(Code.CONFLICT, cause, "see mdcadm --cluster"))
     if (
         failover
         and failover.definitions

@@ -18,16 +18,18 @@ from mdcluster.core.model import failover as model
 from mdcluster.core.model.failover import Action, Readiness, ServiceState
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.node import Node
+from mdcluster.core.rules.failover.guests import may_seal
 from mdcluster.core.rules.failover.lifecycle import clipped, failover_of, holder_of
 from mdcluster.core.rules.forecast.facts import Difference
 from mdcluster.errors import MdclusterError
+from mdcluster.failover.guests.blobs import Blobs
 from mdcluster.failover.guests.reactions import facts_of, statuses_of
 from mdcluster.failover.model import questions
 from mdcluster.failover.model.differences import difference
 from mdcluster.failover.model.guests import MoveCheck, MoveOutlook, PowerRequest
 from mdcluster.failover.model.layout import source_of
 from mdcluster.failover.model.names import full_unit_name
-from mdcluster.failover.model.questions import GuestsMove, Question, WholeMove
+from mdcluster.failover.model.questions import GuestsMove, Question, SealRequest
 from mdcluster.failover.model.records import (
     Assignment,
     HostSetup,
@@ -41,6 +43,7 @@ from mdcluster.failover.model.records import (
 )
 from mdcluster.fence.service_locks import lock_path
 from mdcluster.handlers.failover.arrivals import Arrivals
+from mdcluster.handlers.failover.conversion import Conversion
 from mdcluster.handlers.failover.guest_checks import Inspector
 from mdcluster.handlers.failover.guest_memory import GuestMemory
 from mdcluster.handlers.failover.joins import pending_joins
@@ -49,13 +52,11 @@ from mdcluster.handlers.failover.launcher import POLL_S, Launcher
 from mdcluster.handlers.failover.pools import Pools
 from mdcluster.handlers.failover.queries import HostQueries
 from mdcluster.handlers.failover.replacement import Replacer
-from mdcluster.handlers.failover.set_exchange import SetExchange
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.runtime.calls import (
     FAILOVER_ADDRESS_CHECK,
     FAILOVER_CHECK,
     FAILOVER_LAYER_CHECK,
-    FAILOVER_MIGRATION_CHECK,
     FAILOVER_NFS_CHECK,
     FAILOVER_PROGRAM_CHECK,
     FAILOVER_STACK,
@@ -108,8 +109,8 @@ class AgentLink:
         self.queries = HostQueries(self._setup, self._candidacies, self._transient)
         calls, spec_of = runtime.remote_calls, self._spec_of
         mailbox, on_change = self._mailbox, self._on_pools_changed
-        self._sets = SetExchange(node, runtime, mesh, mailbox, settings, on_change)
-        self._pools = Pools(node, calls, runtime.guest_area, self._sets, mailbox, on_change)
+        self._conversion = Conversion(node, runtime, mesh, settings, self._sealed)
+        self._pools = Pools(node, calls, runtime.guest_area, self._conversion, mailbox, on_change)
         self.guest_checks = Inspector(node, calls, mesh, self._pools, settings, spec_of)
         self._arrivals = Arrivals(node, calls, settings, spec_of, self.guest_checks, self.publish)
         self._joint_shutdown = JointShutdown(node, calls, self._shutdown_state)
@@ -131,14 +132,13 @@ class AgentLink:
         calls.serve(FAILOVER_PROGRAM_CHECK, self.queries.on_program_check)
         calls.serve(FAILOVER_LAYER_CHECK, self._on_layer_check)
         calls.serve(FAILOVER_USERS, self._on_users)
-        calls.serve(FAILOVER_MIGRATION_CHECK, self._on_migration_check)
         calls.serve(FAILOVER_STATUS, self._on_status)
         calls.serve(GUESTS_DEPARTURE, self._on_departure)
         calls.serve(GUEST_POWER, self._on_power)
         runtime.route(ControlServices, self._on_order)
         runtime.route(AllowServices, self._on_lease)
         runtime.route(RebootHost, self._on_reboot)
-        self._sets.start_if_needed()
+        self._conversion.start()
         self.publish()
         self._tell_core()
         self._task = start_monitor("failover agent link", self._stay_connected)
@@ -146,7 +146,7 @@ class AgentLink:
     async def close(self) -> None:
         self._memory.close()
         self._pools.close()
-        self._sets.close()
+        self._conversion.close()
         self._task.cancel()
         await asyncio.wait([self._task])
         if all(run.state is ServiceState.DOWN for run in self._report.runs):
@@ -262,8 +262,8 @@ class AgentLink:
             self._setup(), self._candidacies(), (*self._jobs.values(),), self._reboot_reason
         )
         plan = plan._replace(pools=self._pools.orders(), guests=self._pools.listed_guests())
-        plan = plan._replace(guest_orders=(*self._sets.guest_orders(plan.pools),))
         plan = plan._replace(joins=pending_joins(self._node, self._jobs, self._spec_of))
+        plan = plan._replace(may_seal=may_seal(self._node.stable_state.cluster))
         if plan.pools:
             plan = plan._replace(array_names=self.guest_checks.array_names)
         has_work = bool(plan.candidacies or plan.jobs or plan.reboot_reason or self._report.runs)
@@ -404,9 +404,8 @@ class AgentLink:
         failover, epoch = ArrayId(run.job.group), run.job.epoch
         status = model.ServiceStatus(failover, epoch, run.state, run.detail, run.step, run.fault)
         status = replace(status, guests=statuses_of(run), pool=self._pools.names(run))
-        status = replace(status, definitions=self._sets.definitions(failover))
         status = replace(status, turn=run.duty.turn, duty_error=clipped(run.duty.error))
-        if status.pool is not None and (job := self._jobs.get(failover)):
+        if run.pool is not None and status.pool == run.pool and (job := self._jobs.get(failover)):
             status = replace(status, facts=facts_of(run, job.assignment))
         if run.state is ServiceState.UP and run.duty.step:
             status = replace(status, step=clipped(run.duty.step))
@@ -511,9 +510,16 @@ class AgentLink:
         statuses = self._observed.statuses if self._observed else ()
         return next((one for one in statuses if one.group == key), None)
 
-    async def _on_migration_check(self, caller: NodeId, move: WholeMove) -> str | None:
-        self._require_voters(caller, move.peer)
-        return await self._ask_within(questions.MIGRATION_OBSTACLE, move, MIGRATION_CHECK_TIMEOUT_S)
+    async def _sealed(self, key: ArrayId, uuid: str, bundle: bytes) -> bytes | None:
+        """Have the agent encrypt a bundle. Return None until it has opened the layers."""
+        if not may_seal(self._node.stable_state.cluster):
+            raise MdclusterError("their secrets can be encrypted only once every node is upgraded")
+        blobs = Blobs(self._mailbox.directory)
+        request = SealRequest(key, uuid, blobs.put(bundle))
+        answer = await self._ask_within(questions.SEAL, request, CHECK_TIMEOUT_S)
+        if answer.error:
+            raise MdclusterError(answer.error)
+        return blobs.get(answer.digest) if answer.digest else None
 
     async def _on_departure(self, caller: NodeId, check: MoveCheck) -> MoveOutlook:
         self._require_voters(caller, check.target)

@@ -14,15 +14,12 @@ from mdcluster.core.model.failover import Failover, Mode
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.model.places import GuestPlace
 from mdcluster.core.rules.failover import places, room
-from mdcluster.core.rules.failover.guests import guest_names, guest_notes, has_guests
+from mdcluster.core.rules.failover.guests import guest_notes, has_guests
 from mdcluster.core.rules.failover.lifecycle import is_candidate
 from mdcluster.errors import MdclusterError
 from mdcluster.failover.model.guests import MoveCheck, MoveOutlook
-from mdcluster.failover.model.questions import WholeMove
 from mdcluster.runtime.calls import (
-    FAILOVER_MIGRATION_CHECK,
     GUESTS_ARRIVAL,
-    GUESTS_ARRIVAL_CHECK,
     GUESTS_DEPARTURE,
     GUESTS_MEMORY,
 )
@@ -83,11 +80,7 @@ class MoveChecker:
             return Prospect()
         if places.can_spread(failover):
             return await self._of_each(failover, errand)
-        if errand.is_cold or failover.migration:
-            return Prospect()
-        if why := places.obstacle(failover.config.services):
-            return Prospect(why)
-        return await self._of_all(failover, errand)
+        return Prospect(None if errand.is_cold else places.obstacle(failover.config.services))
 
     def _targets(self, failover: Failover, errand: Errand, source: NodeId | None) -> list[Voter]:
         return [
@@ -111,8 +104,6 @@ class MoveChecker:
         except MdclusterError as error:
             log.warning("cannot check a move: %s", error)
             return None
-
-    # --- guests that move one by one -------------------------------------------------------------
 
     async def _of_each(self, failover: Failover, errand: Errand) -> Prospect:
         named, owner = places.places_by_name(failover), places.owner_node(failover)
@@ -204,28 +195,6 @@ class MoveChecker:
             memory_mib = {x.name: mib or 0 for x, mib in zip(voters, totals, strict=True)}
             self._free_mib = room.free_mib(self._cluster.failovers, memory_mib, self._name_of)
         return self._free_mib
-
-    # --- guests without places, which migrate together -------------------------------------------
-
-    async def _of_all(self, failover: Failover, errand: Errand) -> Prospect:
-        owner = places.owner_node(failover)
-
-        async def of_target(target: Voter) -> Prospect:
-            check = MoveCheck.of(failover, self._name_of(owner), target.name, guest_names(failover))
-            sending, lack, arrival = await asyncio.gather(
-                self._ask(owner, FAILOVER_MIGRATION_CHECK, WholeMove(failover.key, target.name)),
-                self._ask(target.node, GUESTS_ARRIVAL_CHECK, failover.key),
-                self._ask(target.node, GUESTS_ARRIVAL, check),
-            )
-            arrival = arrival or MoveOutlook()
-            receiving = lack or arrival.obstacle or "; ".join(x.text for x in arrival.guests)
-            why = sending or (f"on {target.name}, {receiving}" if receiving else None)
-            return Prospect(why, warnings=[*arrival.warnings])
-
-        found = await asyncio.gather(*map(of_target, self._targets(failover, errand, owner)))
-        if passed := [one for one in found if not one.obstacle]:
-            return max(passed, key=lambda one: len(one.warnings))  # A silent node has none.
-        return Prospect("; ".join({x.obstacle: None for x in found if x.obstacle}) or None)
 
 
 def _held_by_anchors(anchors: Mapping[str, str], bound: Collection[str]) -> dict[str, str]:

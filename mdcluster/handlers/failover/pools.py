@@ -33,7 +33,7 @@ from mdcluster.failover.model.records import (
     Report,
     StoredBundle,
 )
-from mdcluster.handlers.failover.set_migration import SetMigration
+from mdcluster.handlers.failover.conversion import Conversion
 from mdcluster.members.disks.guest_areas import lost_area_error
 from mdcluster.runtime.calls import GUESTS_PROBLEMS
 from mdcluster.runtime.guest_area import AreaLostError, GuestArea, Index, NoRoomError
@@ -44,8 +44,6 @@ from mdcluster.scheduling.tasks import start_monitor
 log = logging.getLogger("mdcluster.daemon")
 
 PERIOD_S: Final = 2.0
-SETS_PERIOD_S: Final = 0.5
-"""The sets are polled more often, since a takeover uses whatever the last poll has fetched."""
 RETRY_S: Final = 0.25
 CALL_S: Final = 10.0
 PATIENCE_MS: Final = 5000
@@ -71,6 +69,7 @@ class _Pool:
     order: PoolOrder | None = None
     is_stored: bool = False  # The area has had all that the agent has named in this epoch.
     is_verified: bool = False
+    is_converting: bool = False
     oversized: dict[str, int] = field(default_factory=dict)  # when each digest last had no room
     failing_since_ms: int | None = None
     error: str = ""
@@ -83,13 +82,13 @@ class Pools:
         node: Node,
         calls: RemoteCalls,
         area: GuestArea,
-        sets: SetMigration,
+        conversion: Conversion,
         mailbox: Mailbox,
         on_change: Callable[[], None],
     ) -> None:
         self._node, self._calls, self._area, self._on_change = node, calls, area, on_change
         self._blobs, self._report = Blobs(mailbox.directory), mailbox.report()
-        self._sets = sets
+        self._conversion = conversion
         self._pools: dict[ArrayId, _Pool] = {}
 
     def close(self) -> None:
@@ -117,13 +116,6 @@ class Pools:
     @property
     def _me(self) -> NodeId:
         return self._node.env.me.node
-
-    def _has_sets(self, key: ArrayId) -> bool:
-        failover = failover_of(self._node.stable_state.cluster, key)
-        return failover is not None and bool(failover.definitions)
-
-    def _area_of(self, key: ArrayId) -> GuestArea | SetMigration:
-        return self._sets if self._has_sets(key) else self._area
 
     # --- for the agent, the core and the checks ------------------------------------------------
 
@@ -195,9 +187,10 @@ class Pools:
         """
         failover = failover_of(self._node.stable_state.cluster, run.job.group)
         pool = self._pools.get(ArrayId(run.job.group))
+        if failover and failover.definitions:
+            is_converted = self._conversion.has_written(failover.key, run.job.epoch)
+            return guest_names(failover) if is_converted else None
         if not (failover and pool and pool.order and pool.order.epoch == run.job.epoch):
-            return None
-        if failover.definitions and not self._sets.is_copied(failover.key):
             return None
         return run.pool if pool.is_stored or failover.pool is not None else None
 
@@ -223,15 +216,9 @@ class Pools:
         run = _run_in(self._report, key)
         return (*self._area_problems(key), *(run.pool_problems if run else ()))
 
-    def hazards(self, failover: Failover) -> tuple[str, ...]:
-        return (*self._sets.hazards(failover.key),) if failover.definitions else ()
-
     def _area_problems(self, key: ArrayId) -> Iterator[str]:
         if (pool := self._pools.get(key, _Pool())).error:
             yield pool.error
-        failover = failover_of(self._node.stable_state.cluster, key)
-        if failover and failover.definitions:
-            yield from self._sets.problems(failover)
         for uuid, digest in (pool.digests or {}).items():
             if not digest:
                 yield f"the definition of the guest with UUID {uuid} is damaged on the array"
@@ -257,14 +244,15 @@ class Pools:
                 await self._round(key, pool)
                 if self._summary(key, pool) != before:
                     self._on_change()
-                period_s = SETS_PERIOD_S if self._has_sets(key) else PERIOD_S
+                is_urgent = pool.failing_since_ms or pool.is_converting
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(RETRY_S if pool.failing_since_ms else period_s):
+                    async with asyncio.timeout(RETRY_S if is_urgent else PERIOD_S):
                         await pool.wake.wait()
 
     def _summary(self, key: ArrayId, pool: _Pool) -> object:
         names = {one.domain.name for one in self.definitions(key)}
-        return pool.order, pool.is_stored, {*(pool.digests or ())}, names, self._sets.is_copied(key)
+        is_written = pool.core_order and self._conversion.has_written(key, pool.core_order.epoch)
+        return pool.order, pool.is_stored, {*(pool.digests or ())}, names, is_written
 
     async def _round(self, key: ArrayId, pool: _Pool) -> None:
         if (failover := failover_of(self._node.stable_state.cluster, key)) is None:
@@ -274,14 +262,19 @@ class Pools:
         if not (order and held and (held.owner.node, held.epoch) == (self._me, order.epoch)):
             order = pool.order = None
         try:
+            may_start = order is None or await self._conversion.advance(failover, order.epoch)
+            pool.is_converting = not may_start
+            if pool.is_converting:
+                order = pool.order = None
             has_all = order is not None and _is_all_home(
                 failover, _run_in(self._report, key), order
             )
             may_be_lost = has_all or (order is not None and bool(failover.importer))
+            may_be_lost |= bool(failover.definitions)
             index = await self._index(key, may_be_lost=may_be_lost)
             await self._load(key, pool, index, is_holder=order is not None)
             if order:
-                self._instruct(failover, pool, order)
+                self._update_pool_order(failover, pool, order)
                 await self._store(failover, pool, order, index)
             self._prune()
         except (MdclusterError, OSError) as error:
@@ -297,7 +290,7 @@ class Pools:
         stable_state = self._node.stable_state
         failover, state = failover_of(stable_state.cluster, key), stable_state.array(key)
         try:
-            index = await self._area_of(key).index(key)
+            index = await self._area.index(key)
         except AreaLostError:
             if not may_be_lost:
                 raise
@@ -314,8 +307,7 @@ class Pools:
             log.warning("%s", text)
         pool.error = clipped(text)
         if order and not (pool.order and pool.order[1:3] == (order.epoch, order.turn)):
-            head, is_fixed = (order.group, order.epoch, order.turn), self._has_sets(order.group)
-            pool.order = PoolOrder(*head, is_fixed=is_fixed, error=pool.error)
+            pool.order = PoolOrder(order.group, order.epoch, order.turn, error=pool.error)
 
     async def _load(self, key: ArrayId, pool: _Pool, index: Index, *, is_holder: bool) -> None:
         digests, definitions = dict.fromkeys(index.digests, ""), {}
@@ -332,16 +324,16 @@ class Pools:
     ) -> Definition | None:
         """Return None if this one bundle is damaged, which must not keep the other guests down."""
         try:
-            bundle = decode(data := await self._area_of(key).read(key, uuid, digest), uuid)
+            bundle = decode(data := await self._area.read(key, uuid, digest), uuid)
         except MdclusterError:
-            if (await self._area_of(key).index(key)).digests.get(uuid) != digest:
+            if (await self._area.index(key)).digests.get(uuid) != digest:
                 raise GuestError("they keep changing") from None
             return None
         if is_holder:
             self._blobs.put(data)
-        return Definition(bundle.domain, bundle.author, bundle.is_stub)
+        return Definition(bundle.domain, bundle.author, bundle.is_stub and not bundle.sealed)
 
-    def _instruct(self, failover: Failover, pool: _Pool, order: Order) -> None:
+    def _update_pool_order(self, failover: Failover, pool: _Pool, order: Order) -> None:
         is_import = failover.importer == self._node.config.name
         # After a failure, a write of this host may still be on its way to the area.
         run = None if pool.failing_since_ms else _run_in(self._report, failover.key)
@@ -356,7 +348,6 @@ class Pools:
                 order.guests,
                 order.off,
                 is_import,
-                is_fixed=bool(failover.definitions),
                 error="" if is_import or not failover.importer else _not_imported(failover),
                 deleted=deleted,
             ),
@@ -395,7 +386,7 @@ class Pools:
     ) -> None:
         """Store a stub for a bundle that has no room, so that no other host starts its guest."""
         try:
-            await self._area_of(key).write(key, changes)
+            await self._area.write(key, changes)
         except NoRoomError as error:
             failed = {uuid: data for uuid in error.guests if (data := changes.get(uuid))}
             await self._area.write(key, {x: encode(decode(y, x).stub()) for x, y in failed.items()})

@@ -20,7 +20,6 @@ from typing import Final, NamedTuple
 
 from mdcluster.core.model.array import ArrayState, Member, MemberState, SyncKind
 from mdcluster.core.model.cures import mdcadm
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import ArrayId, DeviceId
 from mdcluster.core.rules.copies.records import DiskFinding
 from mdcluster.errors import MdclusterError
@@ -180,8 +179,7 @@ class GuestAreas:
             return False
         if state.sync is None or state.sync.kind is not SyncKind.RECOVER:
             return False
-        has_feature = self._disks.cluster().supports(Feature.GUEST_AREA)
-        return has_feature and self._tries(state)[1] < MIRROR_TRIES_MAX
+        return self._tries(state)[1] < MIRROR_TRIES_MAX
 
     def _tries(self, state: ArrayState) -> tuple[tuple[int, int], int]:
         recovery = self._disks.gate.term, state.last_sync_serial

@@ -9,21 +9,19 @@ from mdcluster.control.failover import (
     GuestInfo,
     crash_text,
     guest_text,
-    is_held,
     is_spread,
     listed,
     troubled_guests,
     unwatched_hosts,
     unwatched_text,
 )
-from mdcluster.core.model.cures import Cure, Hint, mdcadm
+from mdcluster.core.model.cures import Cure, Hint
 from mdcluster.core.model.failover import (
     Failover,
     GuestState,
     GuestStatus,
     GuestSubstate,
     Ownership,
-    Phase,
     Stage,
 )
 from mdcluster.core.model.ids import NodeId
@@ -46,14 +44,11 @@ def stage_text(ownership: Ownership | None) -> str:
     return (Stage.STOPPING if ownership.stage is Stage.RELEASING else ownership.stage).value
 
 
-def holders_of(failover: Failover) -> dict[NodeId, Ownership | None]:
+def holders_of(failover: Failover) -> dict[NodeId, Ownership]:
     """Return the run of each node that has the failover's arrays or is getting them, the owner's
     first."""
     runs = (failover.ownership, *(one.ownership for one in failover.holdings))
-    found: dict[NodeId, Ownership | None] = {one.owner.node: one for one in runs if one}
-    if failover.migration:
-        found[failover.migration.peer.node] = failover.migration.holding
-    return found
+    return {one.owner.node: one for one in runs if one}
 
 
 def guest_infos(failover: Failover, name_of: Callable[[NodeId], str]) -> tuple[GuestInfo, ...]:
@@ -70,8 +65,7 @@ def guest_infos(failover: Failover, name_of: Callable[[NodeId], str]) -> tuple[G
         move = failover.move if place.is_moving else None
         found.append(
             guest._replace(
-                # A migration without places does not record which guests have arrived.
-                node=name_of(node) if node and not failover.migration else "",
+                node=name_of(node) if node else "",
                 home=place.home,
                 target=name_of(move.target) if move else place.target,
                 is_moving=move is not None,
@@ -103,7 +97,7 @@ def _end_of_trouble(guest: GuestInfo, info: FailoverInfo) -> str:
     is_live = guest.state in (GuestState.IO_ERROR, GuestSubstate.PAUSED, GuestSubstate.ASLEEP)
     if guest.state == "waiting":
         return "a candidate is ready to take it"
-    if is_held(guest, info) and not is_live:
+    if guest.is_moving and not is_live:
         return "the migration has ended, since it does not start until then"
     if guest.state in _VIRSH_CURES:
         words, verb = _VIRSH_CURES[guest.state]
@@ -120,29 +114,6 @@ def _end_of_trouble(guest: GuestInfo, info: FailoverInfo) -> str:
 def _libvirt_answers(info: FailoverInfo) -> str:
     hosts = listed(unwatched_hosts(info))
     return f"libvirt answers on {hosts}; a restart of its daemon stops no guest"
-
-
-def migration_wait(info: FailoverInfo, text: str) -> WaitInfo:
-    """Return the entry that `--why` shows during a live migration, beginning with `text`.
-
-    If the migration has a problem, or has halted with guests on both nodes, the entry's cause is
-    `GUEST` instead of `MOVING`, because no crashed guest is restarted until the migration ends.
-    Both happen only to guests that have no places.
-    """
-    cause, ends = WaitCause.MOVING, "the migration has ended"
-    if info.migration == Phase.SPLIT:
-        text = f"{text}; its guests are split, and one that crashes is not restarted"
-        cause, ends = WaitCause.GUEST, reunion(info)
-    elif info.problem:
-        text = f"{text}: {info.problem}"
-        cause, ends = WaitCause.GUEST, f"you end whatever still uses its arrays on {info.peer}"
-    return WaitInfo(info.name, text, 0, cause.value, (), ends)
-
-
-def reunion(info: FailoverInfo) -> str:
-    onwards = mdcadm("--failover-move", info.name, info.peer)
-    back = mdcadm("--failover-move", info.name, info.owner)
-    return Hint("you fix the cause and run ", onwards, ", or move the guests back with ", back)
 
 
 def guest_differences(was: FailoverInfo, now: FailoverInfo) -> Iterator[str]:

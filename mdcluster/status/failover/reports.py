@@ -25,7 +25,7 @@ from mdcluster.core.model.cluster import (
     array_states,
 )
 from mdcluster.core.model.cures import Hint, mdcadm
-from mdcluster.core.model.failover import Failover, Mode, Phase, Stage
+from mdcluster.core.model.failover import Failover, Mode, Stage
 from mdcluster.core.model.ids import ArrayId, NodeId
 from mdcluster.core.model.waits import WaitCause
 from mdcluster.core.rules.failover.lifecycle import failover_of
@@ -37,7 +37,6 @@ from mdcluster.status.failover.guests import (
     guest_infos,
     guest_waits,
     holders_of,
-    migration_wait,
     stage_text,
 )
 
@@ -82,8 +81,6 @@ def describe(failover: Failover, cluster: ClusterState, names: ArrayNames) -> Fa
     if move := failover.move:
         phase, source, peer = move.phase.value, name_of(move.source), name_of(move.target)
         next_owner = peer if move.takes_ownership else next_owner
-    elif migration := failover.migration:
-        phase, source, peer = migration.phase.value, owner, name_of(migration.peer.node)
     return FailoverInfo(
         name=names.get(failover.key, failover.key),
         volumes=tuple(
@@ -161,8 +158,9 @@ def wait_of(
         text = f"{subject} has given up after {failure_count(info)} failures: "
         text += "; ".join(failures)
         cause, ends = WaitCause.FAILOVER, Hint("you fix that, and run ", resume)
-    elif info.migration and runs_normally and not (info.has_fault or _is_about_others(info)):
-        return migration_wait(info, f"{subject} is {summary(info)}")
+    elif info.migration and runs_normally and not (info.has_fault or info.problem):
+        cause, text = WaitCause.MOVING, f"{subject} is {summary(info)}"
+        ends = "the migration has ended"
     elif info.problem:
         cause = WaitCause.MOVING if runs_normally and not info.has_fault else WaitCause.FAILOVER
         text, ends = f"{text}: {info.problem}", _end_of_problem(info, drained)
@@ -175,11 +173,6 @@ def wait_of(
     else:
         cause, text, ends = WaitCause.MOVING, f"{subject} is {summary(info)}", _next_step(info)
     return WaitInfo(info.name, text, 0, cause.value, (), ends)
-
-
-def _is_about_others(info: FailoverInfo) -> bool:
-    """Return whether the failover has a problem that its migration does not cause."""
-    return bool(info.problem) and any(one.node for one in info.guests)
 
 
 def _next_step(info: FailoverInfo) -> str:
@@ -238,7 +231,6 @@ def failover_differences(
 
 
 def _whereabouts(info: FailoverInfo) -> object:
-    is_split = info.migration == Phase.SPLIT
     return (
         info.state,
         info.epoch,
@@ -246,7 +238,6 @@ def _whereabouts(info: FailoverInfo) -> object:
         info.next_owner,
         tuple(one.name for one in info.guests if one.is_moving),
         info.peer,
-        is_split,
         bool(info.peer and info.failed_move),
     )
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 # after its imports, and at a priority that the real-time daemons cannot starve.
 PROGRAM = """
 import contextlib, os, pathlib, select, signal, sys
-from mdcluster.daemon._failover.main import main
+from mdcluster.daemon.failover_agent import main
 from mdcluster.host import linux_calls
 with contextlib.suppress(OSError):
     os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(2))

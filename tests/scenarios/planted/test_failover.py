@@ -9,7 +9,6 @@ from mdcluster.core.local import services
 from mdcluster.core.local.services import LocalServices
 from mdcluster.core.rules.failover import guests, holders, moves, nesting, places, planning, room
 from mdcluster.core.rules.failover import lifecycle as rules
-from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.observations import Holder
 from mdcluster.core.writer.commit.superblock_writes import SuperblockWrites
@@ -66,28 +65,20 @@ BUGS = {
     "old_settings_end_the_pool": (rules, "keeping_pool", lambda _, services: services, "pool"),
     "an_import_never_ends": (guests, "with_origin", lambda group, *_: group, "pool"),
     "a_crash_outlasts_the_owner": (guests, "without_guest_failures", lambda group: group, "guests"),
-    "a_stale_status_counts": (guests, "is_current", lambda *_: True, "guests"),
     "a_new_list_drops_the_notes": (
         rules,
         "renumbered",
         lambda _, x: replace(x, guests=()),
         "guests",
     ),
-    "undoing_forgets_a_guest": (policy, "with_reported_guests", lambda group, _: group, "guests"),
-    "remarks_reach_level_9": (guests, "storable", lambda status, _: status, "guests-level-9"),
-    "guests_move_cold": (migrations, "moves_live", lambda _: False, "migration"),
-    "cold_is_ignored": (rules, "_moving_cold", lambda group, cold: group, "migration"),
-    "an_address_migrates": (migrations, "obstacle", lambda _: "", "migration"),
-    "the_peer_comes_unannounced": (migrations, "may_activate", lambda *_: True, "migration"),
-    "a_migration_waits_for_ever": (moves, "PATIENCE", 999, "migration"),
-    "no_turn_is_awaited": (migrations, "has_confirmed", lambda *_: True, "migration-split"),
-    "a_failure_stops_the_peer": (migrations, "_has_guests", lambda _: False, "migration-split"),
-    "a_failed_migration_repeats": (migrations, "_failed", lambda x, _: x, "migration-split"),
-    "a_lost_holder_is_awaited": (
-        migrations,
-        "_peer_leaves",
-        lambda *_, **__: None,
-        "migration-faults",
+    "guests_move_cold": (reconciler, "_moves_live", lambda _: False, "guests"),
+    "cold_is_ignored": (rules, "_moving_cold", lambda group, cold: group, "guests"),
+    "an_address_migrates": (places, "obstacle", lambda _: "", "guests"),
+    "a_stored_migration_is_dropped": (
+        holders,
+        "without_migration",
+        lambda group, _: replace(group, migration=None),
+        "stored-guests",
     ),
     "a_move_ends_unconfirmed": (moves, "has_confirmed", lambda *_: True, "places-move"),
     "a_holder_ends_in_its_lease": (

@@ -7,7 +7,6 @@ import pytest
 from mdcluster.core.liveness.failure_detector import FailureDetector
 from mdcluster.core.local.gated_writes import GatedWrites
 from mdcluster.core.local.reporter import Reporter
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.node import Node
 from mdcluster.core.quorum.election import Election
 from mdcluster.core.writer import term
@@ -44,7 +43,7 @@ BUGS = {
         GatedWrites,
         "on_elected",
         lambda _: None,
-        "transfer-hung-copy",
+        "transfer-hung-grace",
     ),
     "a zeroing ends at its deadline": (
         GatedWrites,
@@ -76,17 +75,11 @@ BUGS = {
         lambda self, sender, msg: _ON_TRANSFER(self, sender, replace(msg, writing=False)),
         "transfer-hung-superblock",
     ),
-    "an old successor is named despite a write": (
-        Feature.UNFINISHED_WRITES,
-        "level",
-        9,
-        "transfer-hung-level-9",
-    ),
-    "a transfer that times out suspends all writes": (
+    "a transfer with a hung write suspends all writes": (
         Node,
         "_begin_write_grace",
         lambda _: None,
-        "transfer-hung-level-9",
+        "transfer-hung-grace",
     ),
     "a hung sync keeps the role": (stuck, "STALLED_MAX_MS", 10**9, "hung-sync-yields"),
     "a transfer awaits the end of a hung sync": (SyncJob, "is_stalled", False, "hung-sync-ends"),

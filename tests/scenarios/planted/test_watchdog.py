@@ -26,13 +26,7 @@ def _only_adds_hazards(cluster, current, next_record=hazards.next_record):
 BUGS = {
     "paused_watchdog_counts": (passive, "watchdog_defect", nothing, "watchdog-paused-machine"),
     "hazards_are_not_recorded": (hazards, "next_record", nothing, "watchdog-paused-machine"),
-    "only_the_record_counts": (Upgrade, "send_profile", nothing, "watchdog-hazard-level-9"),
-    "held_level_hides_hazards": (
-        Upgrade,
-        "_is_held_below_hazards",
-        nothing,
-        "watchdog-hazard-held-level",
-    ),
+    "a_new_hazard_is_not_reported": (Upgrade, "send_profile", nothing, "watchdog-hazard-cured"),
     "cured_hazard_stays": (hazards, "next_record", _only_adds_hazards, "watchdog-hazard-cured"),
     "old_daemons_request_counts": (
         FailureDetector,

@@ -357,8 +357,6 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
         "test_a_guest_that_ignores_its_button_is_turned_off_only_by_force"),
     "handlers/failover/migrations:MoveChecker._ask": Harmless(
         "A migration that then fails leaves one running copy."),
-    "handlers/failover/migrations:MoveChecker._of_all": Relayed(
-        "It passes on the target's warnings."),
     "handlers/failover/queries:HostQueries._nfs_warnings": Relayed("It passes on `lock_warnings`."),
     "handlers/failover/queries:HostQueries.advice": Relayed(
         "It repeats the warnings of --failover.", count=3),
@@ -366,8 +364,6 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
         "The start or an lvextend fails on that host."),
     "handlers/failover/replacement:Replacer.replace_if_outdated": Harmless(
         "The old agent keeps running the failovers."),
-    "handlers/failover/set_migration:SetMigration._copy": Prevented(
-        "The guests stay in the hosts' sets until the guest area has them all."),
     "handlers/failover/users:other_users": Harmless("The move ends those users, as any stop does."),
     "handlers/fence_drill:FenceDrill.plan": Harmless(
         "The named node is fenced as in a real failure."),

@@ -92,6 +92,7 @@ def test_only_gates_that_concern_a_cut_off_daemon_outlast_the_floor():
         "TIMED_WATCHDOG_FEEDS",
         "TIE_BREAK_BIDS",
         "FITNESS_IN_TIES",
+        "REUSED_WITNESS_SLOTS",
     }, "delete the gate, or say in the table why it concerns a node that is not connected"
 
 

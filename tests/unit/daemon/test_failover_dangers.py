@@ -18,10 +18,10 @@ from mdcluster.failover.guests import sealing
 from mdcluster.failover.guests.bundles import Bundle
 from mdcluster.failover.guests.safeguards import HOOK
 from mdcluster.failover.guests.sealing import NO_LIBRARY, NO_PLACE
-from mdcluster.failover.guests.sets import Stamp, Stamped, StoredSets
 from mdcluster.members.guest_area import region_of
 from tests.support.largest_array import uuid
 from tests.support.mock_libvirt import guest_xml
+from tests.support.stored_sets import store_set
 from tests.unit.requests import kit
 
 OUTER = replace(kit.mirror(), name="outer", uuid=uuid(1))
@@ -96,9 +96,7 @@ def hook_dangers(root, files, *, has_program=False, **services):
 def test_stored_guests_that_exceed_the_guest_area(tmp_path, room_blocks, is_danger):
     variables = random.Random(1).randbytes(50_000)
     bundles = {x: Bundle("", guest_xml(x, "/dev/md/outer"), "", variables) for x in ("db", "web")}
-    digest = StoredSets(tmp_path, OUTER.uuid).put(
-        {name: Stamped(Stamp(), bundle) for name, bundle in bundles.items()}
-    )
+    digest = store_set(tmp_path, OUTER.uuid, *bundles.values())
     end_sectors = region_of(OUTER).block_offset_bytes(room_blocks) // 512
     members = tuple(replace(one, data_offset_sectors=end_sectors) for one in OUTER.members)
     services = Services((Volume(OUTER.uuid, ""),), guests=tuple(bundles))
@@ -118,7 +116,7 @@ def test_stored_secrets_that_could_not_be_sealed(
 ):
     monkeypatch.setattr(sealing, "has_library", lambda: has_library)
     bundle = Bundle("", guest_xml("web", "/dev/mapper/secret"))
-    digest = StoredSets(tmp_path, OUTER.uuid).put({"web": Stamped(Stamp(), bundle)})
+    digest = store_set(tmp_path, OUTER.uuid, bundle)
     layers = Layer(LayerKind.LUKS, "secret"), *(Layer(LayerKind.LVM, one) for one in groups)
     services = Services((Volume(OUTER.uuid, ""),), layers=layers, guests=("web",))
     failover = Failover(FailoverConfig(services), definitions=digest)

@@ -13,7 +13,7 @@ from mdcluster.handlers.failover import commands, configuring
 from tests.unit.requests import kit
 
 NEVER_MS = 10**9
-STARTING = FailoverInfo("r", (), "automatic", "starting", owner="n0")
+STARTING = FailoverInfo("r", (), "automatic", "starting", owner="n0", holders=("n0",))
 
 
 @pytest.mark.parametrize(

@@ -24,18 +24,11 @@ from mdcluster.failover.model.guests import (
     MoveOutlook,
     PowerRequest,
     PreparedGuests,
+    SetOffer,
 )
-from mdcluster.failover.model.questions import Question, WholeMove
+from mdcluster.failover.model.questions import Question
 from mdcluster.failover.model.records import Mailbox, Spec, Transient, json_line
 from mdcluster.failover.model.stacks import StorageStack
-from mdcluster.handlers.failover import set_exchange
-from mdcluster.handlers.failover.set_exchange import (
-    BundleRequest,
-    Offer,
-    OfferedBundle,
-    OfferedSet,
-    OfferRequest,
-)
 from mdcluster.members.marks import Mark, MarkRequest
 from mdcluster.runtime import calls
 from mdcluster.runtime.calls import ChangesPart, WriteRequest
@@ -55,7 +48,11 @@ MONITORS = NodeMonitors(
     "a", (MonitorReport("m", "", 9, (Coverage("mail", 2, 1, "", (Delivery("k", 1),)),)),)
 )
 DRAFT_TEXT = json.dumps(to_json(DRAFT))
-OFFER = Offer((OfferedSet("d", (OfferedBundle("web", 1, 2),)),), ("x",))
+CHECK = MoveCheck("r", "a", "b", 5)
+CHECK_TEXT = '{"failover": "r", "source": "a", "target": "b", "guest_bits": 5}'
+OUTLOOK_TEXT = '{"obstacle": null, "guests": [], "warnings": []}'
+POWER = PowerRequest("r", "web", is_on=True)
+POWER_TEXT = '{"failover": "r", "guest": "web", "is_on": true, "is_forced": false}'
 IN_OLD_CODE = object()
 """Stands for the JSON of a record, which the previous release must write in the same way."""
 
@@ -103,27 +100,6 @@ EXCHANGES = [
         IN_OLD_CODE,
     ),
     (calls.FAILOVER_USERS, "r", "r", ["sh"], '["sh"]'),
-    (calls.FAILOVER_MIGRATION_CHECK, WholeMove("r", "b"), "r/b", None, '""'),
-    (calls.GUESTS_ARRIVAL_CHECK, "r", "r", "no memory", '"no memory"'),
-    (set_exchange.GUESTS_OFFER, OfferRequest("r", "", "d.7"), "r//d.7", OFFER, IN_OLD_CODE),
-    (set_exchange.GUESTS_OFFER, OfferRequest("r", "d", "."), "r/d/.", Offer(), IN_OLD_CODE),
-    (
-        set_exchange.GUESTS_BUNDLE,
-        BundleRequest("r", "d", "web"),
-        "r/d/web",
-        "x" * 70_000,
-        f'"{"x" * 70_000}"',
-    ),
-    (set_exchange.GUESTS_PACK, "t", "t", "d", '"d"'),
-    (set_exchange.GUESTS_CHECK, "t", "t", "", '""'),
-]
-CHECK = MoveCheck("r", "a", "b", 5)
-CHECK_TEXT = '{"failover": "r", "source": "a", "target": "b", "guest_bits": 5}'
-OUTLOOK_TEXT = '{"obstacle": null, "guests": [], "warnings": []}'
-POWER = PowerRequest("r", "web", is_on=True)
-POWER_TEXT = '{"failover": "r", "guest": "web", "is_on": true, "is_forced": false}'
-# Their callers tolerate a refusal, or use them only at this release's feature level.
-NEW_EXCHANGES = [
     (
         calls.FORECAST_SOME_FACTS,
         calls.PartialRenewal(3, "r"),
@@ -160,24 +136,31 @@ NEW_EXCHANGES = [
     (calls.FAILOVER_STATUS, "r", "r", None, "null"),
     (calls.GUESTS_RUNNING_XML, GuestRequest("r", "a b"), "r/a b", "<domain/>", '"<domain/>"'),
 ]
+# Their callers tolerate a refusal, or use them only at this release's feature level.
+NEW_EXCHANGES = [
+    (
+        calls.GUESTS_FROM_SETS,
+        GuestRequest("r", "web"),
+        '{"failover": "r", "guest": "web"}',
+        SetOffer(),
+        '{"rank": [], "uuid": "", "bundle": [], "is_in_committed_set": false}',
+    ),
+]
 OLD_CLASSES = {
     Checkup: "control.checkup Checkup",
     Diagnostics: "control.checkup Diagnostics",
     NodeCounters: "control.member_io NodeCounters",
-    NodeMonitors: "control._monitors NodeMonitors",
-    NodeFacts: "core.rules._forecast.facts NodeFacts",
-    StorageStack: "requests._failover.stacks Stack",
-    Offer: "daemon._guests.copies Offer",
+    NodeMonitors: "control.monitors NodeMonitors",
+    NodeFacts: "core.rules.forecast.facts NodeFacts",
+    StorageStack: "failover.model.stacks StorageStack",
 }
-NEW_FACTS = ', "has_programs": null, "memory_mib": 0'
-"""The previous release ignores unknown keys in a node's facts."""
 REWRITE = """
 import importlib, json, sys
 from mdcluster.control.json_records import from_json, to_json
 for line in sys.stdin:
     module, name, text = line.split(" ", 2)
     kind = getattr(importlib.import_module(f"mdcluster.{module}"), name)
-    print(json.dumps(to_json(from_json(kind, json.loads(text), name, strict=name != "NodeFacts"))))
+    print(json.dumps(to_json(from_json(kind, json.loads(text), name))))
 """
 
 SPEC = Spec((records.VolumeSpec("r"),))
@@ -191,12 +174,19 @@ QUESTIONS = [
     (questions.PROBLEMS, SPEC, SPEC_TEXT, None),
     (questions.FATAL_PROBLEMS, SPEC, SPEC_TEXT[:-1] + ', "only_fatal": true}', None),
     (questions.ADDRESS_CLAIMS, SPEC, f'{{"claims": {SPEC_TEXT}}}', [[]]),
-    (questions.MIGRATION_OBSTACLE, WholeMove("r", "b"), '{"migration": ["r", "b"]}', [None]),
+    (
+        questions.DEPARTURE,
+        questions.GuestsMove("r", "b", ("web",)),
+        '{"departure": {"failover": "r", "peer": "b", "guests": ["web"]}}',
+        [MoveOutlook()],
+    ),
+    (questions.LOCK_GROUPS, "r", '{"lock": "r"}', None),
+    (questions.POWER, POWER, f'{{"power": {POWER_TEXT}}}', None),
     (questions.OTHER_USERS, "r", '{"users": "r"}', [[]]),
     (questions.TRANSIENT, "r", '{"transient": "r"}', [Transient()]),
 ]
 # An agent of the previous release gives an answer that cannot be read, which the daemon reports.
-NEW_QUESTIONS = {questions.DEPARTURE, questions.LOCK_GROUPS, questions.POWER}
+NEW_QUESTIONS = {questions.SEAL}
 
 
 @pytest.fixture(scope="module")
@@ -214,7 +204,7 @@ def declared(module, kind):
 
 
 def all_calls():
-    return declared(calls, RemoteCall) | declared(set_exchange, RemoteCall)
+    return declared(calls, RemoteCall)
 
 
 async def exchange(call, argument, result):
@@ -265,14 +255,13 @@ def test_arguments_and_results_are_sent_as_before(old_python):
                 assert actual == expected, call.name
     lines = "".join(f"{OLD_CLASSES[kind]} {text}\n" for kind, text in of_records)
     rewritten = subprocess.check_output([*old_python, "-c", REWRITE], input=lines, text=True)
-    known = [text.replace(NEW_FACTS, "") for _, text in of_records]
-    assert rewritten.splitlines() == known
+    assert rewritten.splitlines() == [text for _, text in of_records]
 
 
 async def test_an_agent_of_the_previous_release_answers_each_question(old_python, tmp_path_factory):
     mailbox = Mailbox(tmp_path_factory.mktemp("run"))
     mailbox.create()
-    command = *old_python, "-m", "mdcluster.daemon._failover.main", mailbox.run_dir
+    command = *old_python, "-m", "mdcluster.daemon.failover_agent", mailbox.run_dir
     agent = await asyncio.create_subprocess_exec(*command)
     try:
         await until(mailbox.socket.exists)

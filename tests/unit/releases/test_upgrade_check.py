@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,7 +12,10 @@ from mdcluster import hostfiles, upgrade_check
 from mdcluster.config.identity import StateLock
 from mdcluster.config.settings import Paths
 from mdcluster.control.checkup import Topic, errors
+from mdcluster.core.model import failover as model
+from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL as FLOOR
+from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.daemon.checks import dangers
 from mdcluster.upgrade_check import OVERRIDE_ENV, PREVIOUS_RELEASE, level_refusal, needed_cures
 from mdcluster.version import VERSION
@@ -105,6 +109,29 @@ def test_all_cures_are_listed_at_once_and_only_the_level_can_be_skipped(
     assert not cures(tmp_path, VERSION)
     (state / "journal").unlink()
     assert not cures(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("level", "fields", "is_refused"),
+    [
+        (FLOOR, {"definitions": "d"}, True),
+        (FLOOR, {"definitions": "d", "mode": model.Mode.SUSPENDED, "ownership": "a"}, True),
+        (FLOOR, {"migration": model.Migration("b")}, True),
+        (FLOOR, {"definitions": "d", "mode": model.Mode.STOPPED}, False),
+        (FLOOR, {"pool": ("web",), "ownership": "a"}, False),
+        (FLOOR - 1, {"definitions": "d", "ownership": "a"}, False),
+    ],
+)
+@pytest.mark.usefixtures("state")
+def test_guests_that_may_run_from_sets_stop_a_rolling_upgrade(
+    tmp_path, monkeypatch, level, fields, is_refused
+):
+    config = model.FailoverConfig(model.Services((model.Volume("r"),), guests=("web",)))
+    cluster = ClusterState("u", "c", (), level=level, failovers=(model.Failover(config, **fields),))
+    entry = SimpleNamespace(key=CLUSTER_KEY, state=cluster)
+    monkeypatch.setattr(upgrade_check, "read_entries", lambda _: [entry])
+    found = cures(tmp_path, f"{PREVIOUS_RELEASE}.0")
+    assert ["mdcadm --failover-stop r" in text for text in found] == [True] * is_refused
 
 
 @pytest.mark.parametrize("text", ["", "[paths", "paths = 1", "[paths]\nstate_dir = 1"])

@@ -10,7 +10,6 @@ import pytest
 
 from mdcluster.core.model import changes
 from mdcluster.core.model.array import MemberState
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.members.disks import guest_areas
 from mdcluster.members.disks.guest_areas import AreaLostError, GuestAreaError
 from mdcluster.members.errors import MembersError
@@ -59,7 +58,6 @@ async def mirror_with_a_guest(folder):
     (folder / "state").mkdir()
     async with Rig(folder) as rig:
         await rig.create()
-        await wait_until(lambda: rig.node.stable_state.cluster.supports(Feature.GUEST_AREA))
         await rig.put(OLD)
         yield rig
 

@@ -8,12 +8,12 @@ import pytest
 
 from mdcluster.control.json_formats import JsonFormat
 from mdcluster.errors import MdclusterError
-from mdcluster.handlers.failover.set_exchange import GUESTS_BUNDLE
 from mdcluster.runtime.calls import (
     CHECKUP,
     FAILOVER_CHECK,
     FAILOVER_USERS,
     FALL_SILENT,
+    GUESTS_FROM_SETS,
 )
 from mdcluster.runtime.remote import CONCURRENT_CALLS_MAX, ArgumentFormat, CallRequest, RemoteCalls
 from tests.support.remote_calls import LinkedCalls
@@ -42,7 +42,7 @@ async def test_an_unreadable_answer_is_an_error(call, answer):
     assert await a.call_each("ab", call, "", 60) == []
 
 
-@pytest.mark.parametrize("call", [FALL_SILENT, FAILOVER_CHECK, GUESTS_BUNDLE])
+@pytest.mark.parametrize("call", [FALL_SILENT, FAILOVER_CHECK, GUESTS_FROM_SETS])
 async def test_an_unreadable_argument_is_refused(call):
     calls = LinkedCalls("a", {})
     calls.serve(call, handler := AsyncMock())

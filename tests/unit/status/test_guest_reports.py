@@ -14,7 +14,7 @@ from mdcluster.core.model import changes
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.cures import Hint, cures_of, mdcadm
 from mdcluster.core.model.failover import Cause, GuestState, GuestStatus, GuestSubstate, Stage
-from mdcluster.core.model.features import required_level
+from mdcluster.core.model.places import GuestPlace, Move, MovePhase
 from mdcluster.core.rules.failover import guests, lifecycle, remembered, retries
 from mdcluster.handlers.failover.commands import interruption
 from mdcluster.metrics.snapshot import metric_families
@@ -51,8 +51,7 @@ def noted(state=GuestState.RUNNING, substate=None, crashes=0, failover=RUNNING):
 
 
 def view(failover):
-    state = replace(DATA, running=kit.INCARNATIONS[:2]) if failover.migration else DATA
-    return replace(kit.view(state), cluster=replace(kit.CLUSTER, level=10, failovers=(failover,)))
+    return replace(kit.view(DATA), cluster=replace(kit.CLUSTER, level=10, failovers=(failover,)))
 
 
 def poll(failover):
@@ -84,11 +83,6 @@ def alerts(*story):
     return [x.event for number, one in polls for x in detector.on_poll(one, 11_000 * number)]
 
 
-def migrating(phase, failover=RUNNING):
-    holding = model.Ownership(kit.INCARNATIONS[1], (2,), Stage.RUNNING)
-    return replace(failover, migration=model.Migration(holding.owner, phase, holding))
-
-
 @pytest.mark.parametrize("text", TROUBLES)
 def test_a_guest_that_does_not_execute_is_in_every_report(text):
     failover = noted(*TROUBLES[text])
@@ -105,6 +99,13 @@ def test_a_guest_that_does_not_execute_is_in_every_report(text):
     assert all(shlex.split(str(cure))[2] == NAME for cure in cures_of(wait.ends))
 
 
+def migrating(phase, failover):
+    places = GuestPlace("1"), GuestPlace("2", is_moving=True)
+    return replace(
+        failover, pool=SERVICES.guests, places=places, move=Move("n0", "n1", phase=phase)
+    )
+
+
 def test_a_crash_is_reported_once_although_the_guest_runs_again():
     restarting = noted(GuestState.UNSTARTED, GuestSubstate.RESTARTING, crashes=1)
     once, twice = noted(crashes=1), noted(crashes=2)
@@ -114,7 +115,7 @@ def test_a_crash_is_reported_once_although_the_guest_runs_again():
     assert (health(restarting), health(twice)) == ("degraded", "healthy")
     assert metric(twice, "crashes") == {"web": 0, NAME: 2}
     assert alerts(restarting, once, once, twice, RUNNING, once) == ["GuestCrashed"] * 3
-    assert "GuestDown" in alerts(migrating(model.Phase.SPLIT, restarting))
+    assert "GuestDown" in alerts(migrating(MovePhase.SENDING, restarting))
 
 
 def test_guests_that_run_without_libvirt_are_neither_starting_nor_down():
@@ -141,14 +142,6 @@ def test_the_reason_for_a_restart_does_not_stay_for_ever():
     assert texts == ["running on n0", "running on n0", "running on n0 (n1 was lost)"]
 
 
-def test_only_level_10_stores_what_level_9_cannot_read():
-    guest = GuestStatus(NAME, GuestState.UNSTARTED, "killed", GuestSubstate.RESTARTING, 1)
-    status = model.ServiceStatus(DATA.uuid, 1, model.ServiceState.UP, guests=(guest,))
-    for level in (9, 10):
-        storable = guests.storable(status, replace(kit.CLUSTER, level=level))
-        assert required_level(guests.with_reported_guests(RUNNING, storable)) == level
-
-
 def test_a_deleted_guest_takes_its_failed_start_along():
     failed = [GuestStatus(name, GuestState.UNSTARTED, "no CPU") for name in SERVICES.guests]
     failover = remembered.with_failed_guests(RUNNING, "n1", failed)
@@ -165,7 +158,7 @@ def test_a_deleted_guest_takes_its_failed_start_along():
 
 def test_no_state_of_a_failover_has_a_cure_that_shuts_its_guests_down():
     notes = [RUNNING, *(noted(*one) for one in TROUBLES.values())]
-    failovers = [*notes, *(migrating(phase, one) for phase, one in product(model.Phase, notes))]
+    failovers = [*notes, *(migrating(phase, one) for phase, one in product(MovePhase, notes))]
     for failover, problem in product(failovers, ("", "busy")):
         seen = view(replace(failover, problem=problem))
         for wait in views.named_waits(seen):

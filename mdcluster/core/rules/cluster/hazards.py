@@ -3,11 +3,8 @@
 The guarantee is that no method counts against a host that has reported a hazard which defeats it.
 
 * Each node tells its hazards to every peer when they connect, and when the hazards change.
-* The writer commits them, so that a node which has restarted since knows them too. That needs
-  feature level 10, until which only the reports count.
+* The writer commits them, so that a node which has restarted since knows them too.
 * A hazard counts while either the report or the record has it, since either may be the newer one.
-* A node of release 0.9 reports none. It is fenced as that release would fence it, so that an
-  upgrade holds up no takeover. Its own upgrade checks that a method will be left.
 
 The writer's fence, the forecast and the checks of the host all ask the functions below.
 """
@@ -18,7 +15,6 @@ from typing import Final
 
 from mdcluster.core.model.changes import RecordHazards
 from mdcluster.core.model.cluster import ClusterState
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.hazards import FenceHazard, Hazards, VoterHazards
 from mdcluster.core.model.ids import NodeId
 
@@ -45,8 +41,6 @@ def hazards_of(cluster: ClusterState, reported: Mapping[NodeId, Hazards], node: 
 
 def next_record(cluster: ClusterState, current: Mapping[NodeId, Hazards]) -> RecordHazards | None:
     """Return a change that makes the record match a connected voter's report, if one differs."""
-    if not cluster.supports(Feature.RECORDED_HAZARDS):
-        return None
     for node, hazards in sorted(current.items()):
         if hazards != _recorded(cluster, node) and cluster.voter(node):
             return RecordHazards(node, hazards)

@@ -63,13 +63,10 @@ def with_guest_notes(failover: Failover, statuses: Iterable[GuestStatus]) -> Fai
     return replace(failover, guests=tuple(notes))
 
 
-def storable(status: ServiceStatus, cluster: ClusterState) -> ServiceStatus:
-    """Return the status without the remarks on its guests that an older node could not read."""
-    if not cluster.supports(Feature.GUEST_AREA):
-        status = replace(status, pool=None, facts=None)
-    if cluster.supports(Feature.GUEST_REPORTS):
-        return status
-    return replace(status, guests=tuple(GuestStatus(x.name, x.state) for x in status.guests))
+def may_seal(cluster: ClusterState) -> bool:
+    """Return whether every node that can connect opens sealed bundles. Below the floor, only this
+    release connects."""
+    return cluster.supports(Feature.SEALED_BUNDLES) or cluster.is_below_floor
 
 
 def failed_guests(failover: Failover, start: Failure) -> tuple[str, ...]:
@@ -122,27 +119,18 @@ def keeping_pool(failover: Failover, services: Services) -> Services:
     )
 
 
-def with_origin(failover: Failover, definitions: str, importer: str = "") -> Failover:
-    """Return the failover with the place of its guests' definitions before they are in the guest
-    area: the set with the digest `definitions`, or the libvirt of the node `importer`.
+def with_origin(failover: Failover, importer: str = "") -> Failover:
+    """Return the failover with the node whose libvirt has its guests before the guest area does.
 
-    An empty value keeps the old one. Both are forgotten once the guest area has the guests.
+    An empty `importer` keeps the old one. It is forgotten once the guest area has the guests, and
+    so are any `definitions`.
     """
     if not has_guests(failover):
         blank = replace(failover, definitions="", importer="", pool=None, places=None)
         return renumbered(failover, blank)
     if failover.pool is not None:
         return replace(failover, definitions="", importer="")
-    definitions, importer = definitions or failover.definitions, importer or failover.importer
-    return replace(failover, definitions=definitions, importer=importer)
-
-
-def is_current(failover: Failover, status: ServiceStatus) -> bool:
-    """Return whether the owner's status refers to the latest revision of the failover's services.
-
-    An older status would lack a new guest.
-    """
-    return failover.ownership is not None and status.revision == failover.ownership.revision
+    return replace(failover, importer=importer or failover.importer)
 
 
 def listed_in(failover: Failover, status: ServiceStatus) -> dict[str, GuestFacts] | None:
@@ -183,7 +171,7 @@ def with_reported_guests(failover: Failover, status: ServiceStatus) -> Failover:
     elif status.pool is not None and failover.places is None:
         failover = renumbered(failover, replace(failover, pool=status.pool))
     failover = with_guest_notes(failover, (*guest_notes(failover).values(), *status.guests))
-    return with_origin(failover, status.definitions)
+    return with_origin(failover)
 
 
 def without_guest_failures(failover: Failover) -> Failover:

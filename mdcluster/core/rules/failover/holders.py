@@ -21,6 +21,7 @@ from mdcluster.core.model.failover import (
     GuestStatus,
     Holding,
     Mode,
+    Ownership,
     ServiceState,
     Stage,
 )
@@ -59,6 +60,27 @@ def with_first_places(failover: Failover, scene: Scene) -> Failover:
     return places.with_turn(failover, _with_new_places(stranded, scene))
 
 
+def without_migration(failover: Failover, name_of: places.NameOf) -> Failover:
+    """Turn a stored `Migration` into a holder that leaves.
+
+    The record does not say which guests have reached the peer. So once the peer has had the arrays,
+    the owner stops too, and the failover starts afresh when both have ended.
+    """
+    migration = failover.migration
+    assert migration is not None and failover.ownership is not None
+    peer = migration.holding or Ownership(migration.peer, (), Stage.RELEASING)
+    holdings, owner = (Holding(peer, migration.cause),), name_of(failover.ownership.owner.node)
+    failover = replace(
+        failover, migration=None, holdings=holdings, target="", turn=failover.turn + 1
+    )
+    if migration.holding is None:
+        return failover
+    for one in places.holdings_by_node(failover).values():
+        if places.is_live(one.ownership):
+            failover = places.with_holding(failover, _in_stage(one, Stage.STOPPING, Cause.COMMAND))
+    return replace(failover, former_owner=owner)
+
+
 def after_change(failover: Failover, scene: Scene, arrays: Arrays) -> Failover:
     """End a change of the guests' order once all holders have reported on it. If one of them has
     undone it, so do the others."""
@@ -78,7 +100,8 @@ def after_change(failover: Failover, scene: Scene, arrays: Arrays) -> Failover:
 
 
 def is_due_for_arrays(failover: Failover, node: NodeId) -> bool:
-    """A move's target gets them only once the owner has confirmed that it is no longer alone."""
+    """Return whether the node may start the arrays. A move's target waits until `PREPARING` ends,
+    because the owner has then confirmed that it is no longer alone."""
     move = failover.move
     is_early = move is not None and move.target == node and move.phase is MovePhase.PREPARING
     return not is_early or bool(places.guests_on(failover, node))

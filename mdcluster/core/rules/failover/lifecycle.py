@@ -161,10 +161,10 @@ def change_failover(
             return replace(cluster, failovers=failovers)
         case changes.MoveGuests() | changes.MoveFailover(owner_only=True):
             result = _partial_move(cluster, change, arrays)
-        case changes.SetFailover(config, definitions, importer):
+        case changes.SetFailover(config, importer=importer):
             result = _configure(cluster, config, arrays)
             if isinstance(result, Failover):
-                result = with_origin(result, definitions, importer)
+                result = with_origin(result, importer)
                 if importer and result.importer and not result.ownership:
                     result = replace(result, target=importer)
         case changes.SetFailoverMode() | changes.MoveFailover():
@@ -280,8 +280,7 @@ def _partial_move(
         return Refusal(Code.CONFLICT, f"the guests of {name} stay together, because {why}", whole)
     if failover.mode is not Mode.AUTOMATIC:
         return Refusal(Code.CONFLICT, f"{name} is stopped", run_first("--failover-resume", name))
-    is_moving = failover.target or failover.migration
-    if is_moving or not (failover.ownership and places.is_live(failover.ownership)):
+    if failover.target or not (failover.ownership and places.is_live(failover.ownership)):
         return Refusal(Code.BUSY, f"{name} is moving as a whole", "try again afterwards")
     failover = wishes.with_homes(failover, partial(_node_name, cluster))
     if isinstance(change, changes.MoveFailover):
@@ -381,7 +380,7 @@ def _live_change_refusal(
         cause = f"the services of {name} cannot change while they are starting or stopping"
         hint = "wait for that" if has_guests(failover) else Hint("wait for that, or ", stop_first)
         return Refusal(Code.CONFLICT, cause, hint)
-    if failover.migration or failover.move:
+    if failover.move:
         return Refusal(Code.BUSY, f"{name} is being migrated", "try again afterwards")
     old = failover.config.services
     is_only_order = replace(services, guests=old.guests, libvirt=old.libvirt) == old

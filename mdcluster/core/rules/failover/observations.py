@@ -76,6 +76,8 @@ def facts_of(failover: Failover, holder: Holder) -> dict[str, GuestFacts] | None
 
 def with_reports(failover: Failover, scene: Scene) -> Failover:
     """Return the spread failover with the pool from its owner, and each guest from its holder."""
+    if failover.places is None:  # After a stored migration, any guest may be on either holder.
+        return failover
     owner = scene.holder(places.owner_node(failover)).status
     if owner and (listed := guests.listed_in(failover, owner)) is not None:
         failover = guests.with_pool(failover, {**_elsewhere(failover, scene, listed), **listed})

@@ -11,7 +11,6 @@ from mdcluster.core.model.failover import Cause, Failover, Mode, ServiceState, S
 from mdcluster.core.model.ids import NodeId
 from mdcluster.core.rules.cluster.votes import is_host_quorum
 from mdcluster.core.rules.failover import nesting
-from mdcluster.core.rules.failover.guests import with_reported_guests
 from mdcluster.core.rules.failover.lifecycle import (
     Arrays,
     clipped,
@@ -157,10 +156,9 @@ def after_change(failover: Failover, status: ServiceStatus, arrays: Arrays) -> F
     ended = replace(failover, former_services=None, failed_change=clipped(status.change_error))
     if not status.change_error:
         return ended
-    # The status is about the former services, so it restores the notes of their guests.
     undone = with_config(ended, replace(failover.config, services=former))
     # An owner that has lost one of the former arrays is about to stop all services.
-    return revised(with_reported_guests(undone, status), arrays) or failover
+    return revised(undone, arrays) or failover
 
 
 # --- failed moves ----------------------------------------------------------------------------

@@ -301,7 +301,7 @@ class _Future:
 
     def _loses_all_holders(self, failover: model.Failover) -> bool:
         if not failover.holdings:
-            return failover.migration is not None
+            return False
         runs = (one.ownership for one in places.holdings_by_node(failover).values())
         live = (self._index.name_of(x.owner) for x in runs if places.is_live(x) and x.join_epochs)
         return self._term.side.nodes.isdisjoint(live)

@@ -95,11 +95,8 @@ class Placement:
             self._propose(replace(start, readonly=is_readonly(failover, array)))
         return None
 
-    def share(
-        self, node: Incarnation, states: list[ArrayState], *, spread: bool
-    ) -> tuple[int, ...]:
-        """Propose the next step in activating the arrays on `node` too. Unless they are to
-        `spread`, only one other node may have them.
+    def share(self, node: Incarnation, states: list[ArrayState]) -> tuple[int, ...]:
+        """Propose the next step in activating the arrays on `node` too.
 
         Return () until the node has all arrays. Then return its join epochs, the numbers that
         identify its present activation of each array.
@@ -112,7 +109,7 @@ class Placement:
             self._pass_over(name, f"{name} has dropped {missing[0].name}; see its log")
         elif name not in self.refusals:
             start = StartArray(missing[0].uuid, node=node.node, exclusive=True, migrate=True)
-            self._propose(replace(start, spread=spread))
+            self._propose(replace(start, spread=True))
         return ()
 
     def release(self, states: list[ArrayState], only: NodeId | None = None) -> bool:

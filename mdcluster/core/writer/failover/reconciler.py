@@ -30,21 +30,17 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.model.failover import (
     Cause,
     Failover,
-    Migration,
     Mode,
     Ownership,
-    Phase,
     Readiness,
     ServiceState,
     ServiceStatus,
     Stage,
 )
-from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, Incarnation, NodeId
 from mdcluster.core.quorum.stable_state import StableState
 from mdcluster.core.rules.failover import guests, holders, moves, nesting, places, planning, room
 from mdcluster.core.rules.failover import lifecycle as rules
-from mdcluster.core.rules.failover import migration as migrations
 from mdcluster.core.rules.failover import retries as policy
 from mdcluster.core.rules.failover.fitness import Condition, doubtful_failovers, has_doubts
 from mdcluster.core.rules.failover.observations import Fate, Holder, Scene
@@ -81,7 +77,6 @@ class _Progress:
     move: _PlannedMove | None = None
     takeover_ms: int | None = None
     fault_since_ms: int | None = None
-    peer: _Progress | None = None  # the same notes on a migration's second holder
     holders: dict[Ownership, _Progress] = field(default_factory=dict)  # These outlast the step.
 
 
@@ -179,22 +174,19 @@ class FailoverReconciler:
         self, report: ServiceReport | None, failover: ArrayId, epoch: int
     ) -> ServiceStatus | None:
         statuses = report.statuses if report else ()
-        status = next((x for x in statuses if (x.group, x.epoch) == (failover, epoch)), None)
-        return status and guests.storable(status, self._cluster)
+        return next((x for x in statuses if (x.group, x.epoch) == (failover, epoch)), None)
 
     def _progress_of(self, failover: Failover) -> _Progress:
         wishes = (
             failover.next_owner,
             [x.target for x in failover.places or () if places.has_wish(x)],
         )
-        move = failover.target, failover.migration, failover.move, wishes
+        move = failover.target, failover.move, wishes
         key = failover.ownership, failover.mode, move
         if (former := self._progress.get(failover.key)) is None or former.key != key:
             now_ms = self._env.now_ms
             progress = self._progress[failover.key] = _Progress(key, now_ms, self._new_placement())
             progress.holders = former.holders if former else {}
-            if failover.migration:
-                progress.peer = _Progress(key, now_ms, self._new_placement())
         return self._progress[failover.key]
 
     def _new_placement(self) -> Placement:
@@ -275,7 +267,7 @@ class FailoverReconciler:
                 else policy.left_alone(failover)
             )
         if failover.migration:
-            return self._migrate(failover, failover.migration, progress)
+            return holders.without_migration(failover, self._env.name_of)
         if ownership.stage is Stage.RELEASING and not failover.holdings:
             return self._release(failover, ownership.owner)
         if places.is_spread(failover):
@@ -286,7 +278,7 @@ class FailoverReconciler:
             failover = policy.with_readonly(failover, self._states(failover))
         report = self._report_of(ownership.owner)
         status = self._status_in(report, failover.key, ownership.epoch)
-        if status and guests.is_current(failover, status):
+        if status:
             failover = guests.with_reported_guests(failover, status)
         if report and status and status.state is ServiceState.DOWN:
             return self._after_stop(failover, ownership.owner, report.readiness)
@@ -299,23 +291,6 @@ class FailoverReconciler:
         if self._has_lease_ended(progress, ownership.owner):
             return self._leave(failover, Stage.RELEASING, Cause.HOST_LOST)
         return failover
-
-    def _migrate(self, failover: Failover, migration: Migration, progress: _Progress) -> Failover:
-        assert progress.peer is not None
-        owner = self._holder(failover, progress)
-        if migration.holding:
-            peer = self._holder(places.as_seen_by(failover, migration.peer.node), progress.peer)
-        elif migration.phase is Phase.ENDING:
-            peer = self._releasing(failover, migration.peer, progress.peer)
-        elif self._detector.is_fenced_or_preempted(migration.peer):
-            peer = Holder(Fate.ENDED)
-        elif owner.fate is Fate.SOUND and migrations.may_activate(failover, owner.status):
-            peer = self._joining(failover, migration.peer, progress.peer)
-        else:
-            peer = Holder()
-        is_late = self._is_late(progress)
-        facts = migrations.Facts(self._cluster, self._env.name_of, owner, peer, is_late)
-        return migrations.next_step(failover, facts)
 
     def _is_late(self, progress: _Progress) -> bool:
         limit_ms = moves.PATIENCE * self._env.timing.retry_max_ms
@@ -364,12 +339,11 @@ class FailoverReconciler:
 
     def _joining(self, failover: Failover, node: Incarnation, progress: _Progress) -> Holder:
         placement, states = progress.placement, self._states(failover)
-        spread, is_settled = places.is_spread(failover), self._is_settled(failover)
         has_arrays = all(rules.join_epoch_of(state, node) for state in states)
         if not (has_arrays or self._knows_holders(node.node)):
             wake_in(self._env, self._env.timing.retry_min_ms)
             return Holder(problem=placement.problem)
-        epochs = placement.share(node, states, spread=spread) if is_settled else ()
+        epochs = placement.share(node, states) if self._is_settled(failover) else ()
         return Holder(problem=placement.problem, join_epochs=epochs)
 
     def _knows_holders(self, node: NodeId) -> bool:
@@ -538,7 +512,7 @@ class FailoverReconciler:
             return replace(failover, ownership=replace(ownership, stage=Stage.RUNNING), origin="")
         if state is ServiceState.STARTING and ownership.stage is Stage.RUNNING:
             return replace(failover, ownership=replace(ownership, stage=Stage.STARTING))
-        if status and status.guests and self._cluster.supports(Feature.GUEST_REPORTS):
+        if status and status.guests:
             hosts = self._ready_hosts()
             failover = self._starts.after_report(failover, status, progress.storage, hosts)
         if failover.mode is Mode.SUSPENDED:
@@ -560,7 +534,7 @@ class FailoverReconciler:
         """
         if failover.target == owner:
             return replace(failover, target="", moves_cold=False)
-        if failover.former_services and (not fault or migrations.moves_live(failover)):
+        if failover.former_services and (not fault or _moves_live(failover)):
             return failover  # The owner may yet undo the change, which the next owner could not.
         is_whole = failover.target or not rules.is_candidate(self._cluster, failover, owner)
         if places.can_spread(failover) and not (failover.moves_cold and is_whole):
@@ -602,10 +576,8 @@ class FailoverReconciler:
     ) -> Failover:
         nodes = {name: node for name, node in nodes.items() if failover.target in ("", name)}
         able, move = self._nodes_with_copy(failover, nodes), self._progress_of(failover).move
-        if able and migrations.moves_live(failover):
-            states, doubted = self._states(failover), self._doubted(failover)
-            best = rules.best_node(failover, able, states, self._env.sites, (), doubted)
-            return migrations.begun(failover, able[best])
+        if able and _moves_live(failover):
+            return _without_live_move(failover)
         if able and move and move.survey:
             self._starts.on_move(failover, move.survey)
             cause = Cause.COMMAND if failover.target else Cause.DRAINED
@@ -668,6 +640,21 @@ class FailoverReconciler:
         if failure:
             failover = policy.with_failure(failover, name, failure)
         return replace(failover, cause=cause, former_owner=name)
+
+
+def _moves_live(failover: Failover) -> bool:
+    return failover.config.services.runs_guests and not failover.moves_cold
+
+
+def _without_live_move(failover: Failover) -> Failover:
+    """Give up the move of a failover whose guests cannot spread, since only `--cold` may shut them
+    down. A drain waits instead if the guests merely have no places yet."""
+    why = places.obstacle(failover.config.services)
+    unplaced = "its guests are not in the guest area yet"
+    if not (why or failover.target):
+        return _noting(failover, f"it cannot move, because {unplaced}")
+    failed_move = failover.failed_move or rules.clipped(why or unplaced)
+    return replace(failover, target="", failed_move=failed_move)
 
 
 def _noting(failover: Failover, obstacle: str) -> Failover:

@@ -333,20 +333,6 @@ def test_arrays_that_do_not_move_delay_no_takeover():
     assert takeover_delays(states, *groups) == {"r0": 0}
 
 
-@pytest.mark.parametrize(("lost", "survivor"), ["ab", "ba"])
-def test_the_guests_of_either_holder_of_a_migration_move_after_its_loss(lost, survivor):
-    given, holding = situation(), model.Ownership(N2, (2,), model.Stage.RUNNING)
-    migration = model.Migration(N2, model.Phase.SPLIT, holding)
-    groups = (replace(given.cluster.failovers[0], migration=migration),)
-    given = replace(
-        given,
-        cluster=replace(given.cluster, failovers=groups),
-        arrays={ARRAY: replace(running_array(N1, N2), exclusive=True)},
-    )
-    outcome = forecast(given, [loss := Loss(LossKind.HOST, lost)])[loss][ARRAY]
-    assert (outcome.verdict, outcome.nodes) == (Verdict.MOVES, (survivor,))
-
-
 def with_blind_writer(flaw, *, b_has_witness):
     """Return a cluster whose writer c cannot write to A. Without the witness, b is unelectable."""
     b = replace(SOUND, witness_problem="" if b_has_witness else "timed out")

@@ -110,7 +110,7 @@ async def test_the_sender_does_not_wait_for_a_copy_that_has_ended(hosts, monkeyp
     a.virsh("migrate", "--persistent", "--suspend", "web", TO_B)
     b.virsh("destroy", "web")
     a.record(duty=DutyProgress(guest="web", peer="b"))
-    a.assign(1, Duty.SEND)
+    a.assign(1, Duty.SEND, moving=["web"])
     monkeypatch.setattr(sending.log, "warning", Mock(side_effect=[None]))  # A retry logs too.
     assert await a.part().is_up()
     assert "web could not be resumed on b" in a.progress.duty.error
@@ -129,16 +129,6 @@ async def test_a_guest_does_not_wait_for_libvirt_to_clean_up_after_it(hosts):
     a.switch("web.held-gone", False)
     assert await sender
     assert (a.running(), a.progress.duty.error) == ([], "")
-
-
-@pytest.mark.usefixtures("receiver")
-async def test_no_guest_leaves_if_the_last_one_has_begun_a_backup(hosts):
-    a, b = hosts
-    a.switch("db.backup")
-    a.assign(1, Duty.SEND, "b")
-    assert await a.part().is_up()
-    assert "db is busy with a backup" in a.progress.duty.error
-    assert (a.running(), b.running()) == (["db", "web"], [])
 
 
 async def test_a_departure_needs_a_new_line_in_the_log_and_the_end_of_qemu(tmp_path, monkeypatch):

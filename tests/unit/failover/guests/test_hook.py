@@ -125,11 +125,6 @@ def test_another_holder_names_the_owner_and_refuses_even_without_the_daemon(host
     assert "takes no new guest on this host now" in host.refusal("prepare", "/dev/guests/new")
 
 
-def test_the_owner_names_an_unfinished_upgrade(host):
-    host.cluster["feature_level"] = 9
-    assert "until every node is upgraded" in host.refusal("prepare", "/dev/guests/new")
-
-
 def test_the_owner_starts_no_guest_of_another_host_under_any_name(host, tmp_path):
     host.mark("pool.takes-guests")
     Permits(tmp_path / "run/failover-1").list_only([ListedGuest("db", guest_uuid("db"), "on b")])

@@ -78,7 +78,7 @@ async def obstacle_of_move(host):
     move = ON_R.guests, "b"
     found = await obstacles.of_departure(agent_host, host.commands, progress, move, {}.get)
     assert {one.guest for one in found.guests} <= {"db"}
-    return obstacles.as_text(found)
+    return obstacles.summary(filter(None, (found.obstacle, *(x.text for x in found.guests))))
 
 
 async def test_the_last_guests_jobs_snapshots_and_overlays_are_found(host):

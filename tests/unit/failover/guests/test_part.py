@@ -315,7 +315,7 @@ async def test_a_start_that_is_under_way_does_not_outlast_a_kill(host, part, ope
 async def test_a_guest_that_a_restart_of_libvirtd_leaves_in_mid_migration_runs_on(host, part):
     host.write("mock/web.state", f"{mock_virsh.PAUSED} {mock_virsh.FOR_MIGRATION}")
     host.record(duty=DutyProgress(guest="web", peer="b"))
-    host.assign(1, Duty.SEND)
+    host.assign(1, Duty.SEND, moving=["web"])
     assert await part.is_up()
     assert not host.is_paused("web")
     assert host.progress.duty.error == "the migration of web was interrupted"

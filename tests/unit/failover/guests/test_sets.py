@@ -1,67 +1,61 @@
 """The sets of bundles in the state directory, as release 0.9 has stored them."""
 
+import base64
 import json
-import stat
+import zlib
 from pathlib import Path
 
 import pytest
 
 from mdcluster.failover.guests.bundles import Bundle, expanded
-from mdcluster.failover.guests.domain import GuestError
-from mdcluster.failover.guests.sets import Stamp, Stamped, StoredSets, decode, encode
+from mdcluster.failover.guests.sets import StoredSets
 from tests.support.mock_libvirt import guest_xml
+from tests.support.stored_sets import store_set
 
-
-def stamped(name, stamp, disk="/dev/md/r1"):
-    return Stamped(Stamp(*stamp), Bundle("a", guest_xml(name, disk)))
+WEB, DB = (Bundle("", guest_xml(name, "/dev/md/r1")) for name in ("web", "db"))
 
 
 def test_the_sets_of_release_0_9_open():
     sets = StoredSets(Path(__file__).parents[3] / "fixtures/guest-bundles-1", "group")
-    stamp, bundle = sets.get("cd40af24d069e18b")["web"]
+    stamp, bundle = sets.whole["cd40af24d069e18b"]["web"]
     assert (bundle.domain.name, stamp, sets.applied("web")) == ("web", (4, 7), (4, 6))
     assert expanded(bundle.variables) == b"variables"
     assert expanded(bundle.tpm["tpm2/tpm2-00.permall"]) == b"tpm"
-    assert sets.newest(["web"]) == {"web": (stamp, bundle)}
+    assert sets.newest("web") == (stamp, bundle)
 
 
 def test_each_guest_has_its_newest_bundle_from_any_whole_set(tmp_path):
-    sets = StoredSets(tmp_path, "r")
-    web, db = stamped("web", (5, 1), "/dev/md/r7"), stamped("db", (3, 2))
-    sets.put({"web": stamped("web", (3, 9)), "db": db})
-    digest = sets.put({"web": web, "db": stamped("db", (3, 1))})
-    assert sets.newest(["web", "db", "mail"]) == {"web": web, "db": db}
-    assert {stat.S_IMODE(one.stat().st_mode) for one in tmp_path.rglob("*")} == {0o600, 0o700}
+    edited = Bundle("", guest_xml("web", "/dev/md/r7"))
+    store_set(tmp_path, "r", WEB, DB, stamp=(3, 9))
+    digest = store_set(tmp_path, "r", edited, stamp=(5, 1))
+    found = map(StoredSets(tmp_path, "r").newest, ("web", "db", "mail"))
+    assert [*found] == [((5, 1), edited), ((3, 9), DB), None]
 
-    (tmp_path / "guests/r" / digest / "db").write_text("{")
-    assert StoredSets(tmp_path, "r").get(digest) == {}
-
-
-def test_a_new_stamp_exceeds_the_stored_one_and_marks_the_files_as_current(tmp_path):
-    sets, before = StoredSets(tmp_path, "r"), stamped("web", (7, 1 << 60))
-    assert sets.stamp("web", before, 3) == sets.applied("web") == (7, (1 << 60) + 1)
-    assert sets.stamp("web", None, 9) == (9, (1 << 60) + 2)
+    (tmp_path / "guests/r" / digest / "web").write_text("{")
+    assert StoredSets(tmp_path, "r").newest("web") == ((3, 9), WEB)
 
 
-@pytest.mark.parametrize("definition", [guest_xml("web", "/dev/md/r1"), ""])
-def test_release_0_9_gets_the_devices_that_a_guest_runs_with(definition):
-    running = guest_xml("web", "/dev/md/r2")
-    record = json.loads(
-        text := encode(one := Stamped(Stamp(1, 2), Bundle("a", definition, running)))
-    )
-    assert decode(text, "web") == one
-    known = {key: record[key] for key in ("stamp", "xml", "variables", "tpm")}
-    assert decode(json.dumps(known), "web").bundle == Bundle("", running)
+def changed(state_dir, change):
+    path = state_dir / "guests/r" / store_set(state_dir, "r", WEB) / "web"
+    path.write_text(json.dumps(json.loads(path.read_text()) | change))
+    return StoredSets(state_dir, "r").newest("web")
+
+
+def test_the_keys_that_release_0_10_has_added_are_read(tmp_path):
+    defined = guest_xml("web", "/dev/md/r2")
+    text = base64.b64encode(zlib.compress(defined.encode())).decode()
+    found = changed(tmp_path, {"author": "a", "definition": text})
+    assert found.bundle == Bundle("a", defined, WEB.xml)
 
 
 @pytest.mark.parametrize(
     "change", [{"stamp": [1]}, {"xml": "!"}, {"tpm": {"../../x": ""}}, {"author": 1}, {"tpm": 1}]
 )
-def test_a_bad_bundle_is_refused(change):
-    with pytest.raises(GuestError):
-        decode(json.dumps(json.loads(encode(stamped("web", (1, 1)))) | change), "web")
+def test_a_bad_bundle_is_refused(tmp_path, change):
+    assert changed(tmp_path, change) is None
 
 
-def test_a_bundle_must_have_the_name_of_its_file():
-    with pytest.raises(GuestError, match="another guest"):
-        decode(encode(stamped("web", (1, 1))), "db")
+def test_a_bundle_must_have_the_name_of_its_file(tmp_path):
+    folder = tmp_path / "guests/r" / store_set(tmp_path, "r", WEB)
+    (folder / "web").rename(folder / "db")
+    assert StoredSets(tmp_path, "r").whole == {}
