@@ -12,13 +12,13 @@ from mdcluster.core.model.cluster import ClusterState
 from mdcluster.core.rules.failover import nesting
 from mdcluster.core.rules.failover.guests import guest_names
 from mdcluster.core.rules.failover.lifecycle import nesting_refusal
-from mdcluster.failover.guests.bundles import encode
-from mdcluster.failover.guests.domain import GuestError, parse_domain
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.locations import array_of
-from mdcluster.failover.guests.safeguards import HOOK
-from mdcluster.failover.guests.sealing import sealing_problems
-from mdcluster.failover.guests.sets import StoredSets
+from mdcluster.failover.guests.checks.locations import array_of
+from mdcluster.failover.guests.checks.safeguards import HOOK
+from mdcluster.failover.guests.libvirt.domain import GuestError, parse_domain
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.pool.bundles import encode
+from mdcluster.failover.guests.pool.sealing import sealing_problems
+from mdcluster.failover.guests.pool.sets import StoredSets
 from mdcluster.failover.model.records import MAPPER, Spec, VolumeSpec
 from mdcluster.members.guest_area import region_of
 from mdcluster.metadata.guest_area import Directory, plan_changes

@@ -8,7 +8,7 @@ from uuid import UUID
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.failover import LayerKind
-from mdcluster.failover.guests.safeguards import has_udev_rule
+from mdcluster.failover.guests.checks.safeguards import has_udev_rule
 from mdcluster.failover.host.host import array_device
 from mdcluster.failover.host.stack import Devices
 from mdcluster.host import mdadmconf

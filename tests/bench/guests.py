@@ -13,7 +13,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from mdcluster.control.verbs import CreateArgs, Verb
-from mdcluster.failover.guests.sending import uri_of
+from mdcluster.failover.guests.moves.sending import uri_of
 from tests.bench.figures import Figure, progress
 from tests.bench.lab import BenchLab, clean_environment, new_proposal, script_path
 from tests.cluster.support.guests import install_libvirt

@@ -263,7 +263,7 @@ def test_the_files_of_a_copy_that_was_never_resumed_are_not_taken_for_the_guests
     move_until(cluster, "db", "arrived")
     b.set_state("db", "blank")  # Until the copy has run, its files may be old or newly created.
     report = Mailbox(cluster["b"].socket.parent).report
-    cluster.until(lambda: any(x.is_home for x in report().runs[0].guests), "b has seen web run")
+    cluster.until(lambda: any(x.is_resident for x in report().runs[0].guests), "b has seen web run")
     b.switch("stopped")
     b.set_state("web", "arrived")
     a.switch("db.loses-reply")

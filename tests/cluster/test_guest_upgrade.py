@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from mdcluster.core.model.features import MAX_FEATURE_LEVEL
-from mdcluster.failover.guests.sets import StoredSets, failovers_with_sets
+from mdcluster.failover.guests.pool.sets import StoredSets, failovers_with_sets
 from tests import released
 from tests.cluster.support.commands import create
 from tests.cluster.support.fork_server import run

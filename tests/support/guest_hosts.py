@@ -4,13 +4,13 @@ import os
 
 from mdcluster.core.model.failover import Action, Duty
 from mdcluster.core.model.places import Share
-from mdcluster.failover.guests.blobs import Blobs
-from mdcluster.failover.guests.bundles import decode
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.virsh import Virsh
 from mdcluster.failover.guests.part import Guests
 from mdcluster.failover.guests.permits import Permits
-from mdcluster.failover.guests.pool import Pool
-from mdcluster.failover.guests.virsh import Virsh
+from mdcluster.failover.guests.pool.blobs import Blobs
+from mdcluster.failover.guests.pool.bundles import decode
+from mdcluster.failover.guests.pool.pool import Pool
 from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host.commands import CommandOutcome, Commands
 from mdcluster.failover.host.host import Host

@@ -12,8 +12,8 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.core.model.cures import Hint, mdcadm
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.unmanaged import UnmanagedMigration
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.moves.unmanaged import UnmanagedMigration
 from mdcluster.failover.host.commands import Commands
 from mdcluster.tools import queries
 from mdcluster.tools.cli.command import Command

@@ -23,8 +23,9 @@ from mdcluster.failover.agent import link_watch
 from mdcluster.failover.agent.check import address_claims, host_problems
 from mdcluster.failover.agent.run import Run
 from mdcluster.failover.agent.transients import Transients
-from mdcluster.failover.guests import obstacles, power
-from mdcluster.failover.guests.domain import GuestError
+from mdcluster.failover.guests import power
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.moves import obstacles
 from mdcluster.failover.guests.permits import Permits
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.host import Host

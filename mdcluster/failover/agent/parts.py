@@ -4,7 +4,7 @@ from typing import NamedTuple, Protocol
 
 from mdcluster.failover.guests.notes import GuestKeeper
 from mdcluster.failover.guests.part import Guests
-from mdcluster.failover.guests.pool import Pool
+from mdcluster.failover.guests.pool.pool import Pool
 from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host

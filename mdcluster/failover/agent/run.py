@@ -25,7 +25,7 @@ from mdcluster.failover.agent.phases import (
     RunPhase,
     steering_event,
 )
-from mdcluster.failover.guests.pool import Pool
+from mdcluster.failover.guests.pool.pool import Pool
 from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.host.systemd import SystemdError, triggers_of

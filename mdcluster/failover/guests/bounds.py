@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
 from mdcluster.failover.host.host import MIGRATIONS_MAX
 from mdcluster.host.blockdev import read_attribute
 

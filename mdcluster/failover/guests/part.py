@@ -1,13 +1,13 @@
 """The part that starts, watches and stops a failover's guests.
 
 * A pause and a kill go to the processes, and only the processes show that a stop has ended.
-* A guest starts only where it is at home (`pool.py`), so never from old or blank files.
+* A guest starts only where it is resident (`pool/`), so never from old or blank files.
 * A guest counts as shut down on purpose only if neither this part nor the host was stopping it, and
   no other program has killed its QEMU.
 * While libvirtd does not answer, nothing is concluded about a guest that has run.
 * One guest's trouble moves nothing. The part fails only if no guest runs, although some should.
-* Only the guests that are placed on this host start. Moving ones are watched, while `duties.py`
-  admits them or `handover.py` sends them.
+* Only the guests that are placed on this host start. Moving ones are watched, while `moves/`
+  admits or sends them.
 """
 
 import asyncio
@@ -18,20 +18,13 @@ from functools import partial
 from typing import Any, Final
 
 from mdcluster.core.model.failover import Action, GuestState, ServiceState
-from mdcluster.failover.guests import bounds, checks, last_stop, memory
+from mdcluster.failover.guests import bounds
 from mdcluster.failover.guests.bounds import side_by_side
-from mdcluster.failover.guests.bundles import Bundle
-from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
-from mdcluster.failover.guests.duties import Duties
-from mdcluster.failover.guests.handover import Handover
-from mdcluster.failover.guests.notes import WITH_QEMU, GuestKeeper, assignment_of, note, notes_of
-from mdcluster.failover.guests.packing import writable_disks
-from mdcluster.failover.guests.permits import GuestMark, Permits
-from mdcluster.failover.guests.pool import Pool, newly_named
-from mdcluster.failover.guests.processes import GuestProcesses
-from mdcluster.failover.guests.reactions import Reaction, reaction_to, recent_crashes
-from mdcluster.failover.guests.stalls import GuestStalls
-from mdcluster.failover.guests.virsh import (
+from mdcluster.failover.guests.checks import checks, memory
+from mdcluster.failover.guests.libvirt import last_stop
+from mdcluster.failover.guests.libvirt.domain import Domain, GuestError, parse_domain
+from mdcluster.failover.guests.libvirt.processes import GuestProcesses
+from mdcluster.failover.guests.libvirt.virsh import (
     POWER_BUTTON_MS,
     START_S,
     GuestCondition,
@@ -40,6 +33,15 @@ from mdcluster.failover.guests.virsh import (
     as_file,
     condition_of,
 )
+from mdcluster.failover.guests.moves.duties import Duties
+from mdcluster.failover.guests.moves.source import MoveSource
+from mdcluster.failover.guests.notes import WITH_QEMU, GuestKeeper, assignment_of, note, notes_of
+from mdcluster.failover.guests.permits import GuestMark, Permits
+from mdcluster.failover.guests.pool.bundles import Bundle
+from mdcluster.failover.guests.pool.packing import writable_disks
+from mdcluster.failover.guests.pool.pool import Pool, newly_named
+from mdcluster.failover.guests.reactions import Reaction, reaction_to, recent_crashes
+from mdcluster.failover.guests.stalls import GuestStalls
 from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.commands import Commands
@@ -79,7 +81,7 @@ class Guests(ServicePart):
         self._permits = Permits(host.mailbox.directory)
         libvirt = self._virsh, self._processes
         self._duties = Duties(host, keeper, libvirt, volumes)
-        self._handover = Handover(host, commands, keeper, libvirt, volumes)
+        self._source = MoveSource(host, commands, keeper, libvirt, volumes)
         self._stalls = GuestStalls(keeper, host.now_ms)
         self._starts_max = bounds.starts(self._files)
         self._reserving = asyncio.Lock()
@@ -131,12 +133,12 @@ class Guests(ServicePart):
                     await self.start()
                 if not await self._watch(assignment):
                     return False
-                if not (guests := self._handover.due(assignment)):
+                if not (guests := self._source.due(assignment)):
                     await self._confirm(assignment)
                     break
             except VirshError as error:
                 return self._without_libvirt(error, assignment)
-            if not self._handover.may_begin(assignment):
+            if not self._source.may_begin(assignment):
                 break
             await self._send(assignment, guests)
         self._require_some_guest(assignment)
@@ -144,7 +146,7 @@ class Guests(ServicePart):
 
     async def _end_earlier(self, assignment: Assignment) -> None:
         self._duties.withdraw_permits(assignment)
-        await self._handover.settle(assignment)
+        await self._source.settle(assignment)
         await self._duties.end_arrivals(assignment)
 
     async def _watch(self, assignment: Assignment, skipped: Collection[str] = ()) -> bool:
@@ -160,7 +162,7 @@ class Guests(ServicePart):
         for guest in await self._pool.second_copies(self._assignment):
             log.error("guest %s: it is killed, because it belongs on another host", guest)
             self._processes.kill([guest])
-        if not (order or any(x.is_home or x.state in WITH_QEMU for x in self._known.values())):
+        if not (order or any(x.is_resident or x.state in WITH_QEMU for x in self._known.values())):
             return self._without_area()
         # A guest that joins during the query may be missing from its answer.
         noted, states = {*self._known}, await self._virsh.states()
@@ -174,7 +176,7 @@ class Guests(ServicePart):
             if guest in noted and guest not in skipped and (known := self._known.get(guest)):
                 if (reaction := await self._tend(known, conditions, assignment)) is None:
                     return False
-                if assignment.is_placed(known.uuid) and (order or known.is_home):
+                if assignment.is_placed(known.uuid) and (order or known.is_resident):
                     reactions[known] = reaction
         await self._act_on_all(reactions, conditions)
         if order and assignment.may_change:
@@ -187,7 +189,7 @@ class Guests(ServicePart):
 
     async def _send(self, assignment: Assignment, guests: Sequence[str]) -> None:
         """Hand the guests over, and keep watching the others."""
-        sending = asyncio.create_task(self._handover.run(assignment, guests))
+        sending = asyncio.create_task(self._source.run(assignment, guests))
         seen, seen_ms = self._news(), self._host.now_ms()
         try:
             while not (await asyncio.wait([sending], timeout=4 * POLL_S))[0]:
@@ -216,7 +218,7 @@ class Guests(ServicePart):
     async def _confirm(self, assignment: Assignment) -> None:
         """Give up the moving guests that have ended, and tell the writer that the duty is done."""
         is_due = assignment.turn != self._keeper.progress.duty.turn
-        ended = self._handover.ended(assignment)
+        ended = self._source.ended(assignment)
         order = await self._pool.follow() if is_due or ended else None
         if is_due and not assignment.may_change:
             await self._until_stored()
@@ -226,7 +228,7 @@ class Guests(ServicePart):
         # A host that is alone takes no guest from another, so it need not have read the area.
         elif order or not assignment.share:
             if self._volumes.is_settled:
-                await self._duties.confirm(assignment, self._handover.failures(assignment))
+                await self._duties.confirm(assignment, self._source.failures(assignment))
         elif (error := self._area_error()) and await self._volumes.lock():
             await self._duties.confirm(assignment, [error])
 
@@ -308,10 +310,10 @@ class Guests(ServicePart):
         if has_ended and await self._is_host_shutting_down():
             return None
         # Outside a move, `Pool` tells a running guest from another one of its name.
-        if is_active and not (known.is_home or is_moving):
+        if is_active and not (known.is_resident or is_moving):
             return reaction
-        if is_active or (has_ended and known.is_home):
-            self._note(guest, is_home=True, is_away=False)
+        if is_active or (has_ended and known.is_resident):
+            self._note(guest, is_resident=True, is_away=False)
             self._permit(known)
         if known.off_by_ms and has_ended:  # A move has asked for that, and not a user.
             self._note(guest, state=GuestState.UNSTARTED, detail="", tried_ms=0, off_by_ms=0)
@@ -529,7 +531,7 @@ class Guests(ServicePart):
     async def _shut_down(self) -> None:
         conditions: dict[str, GuestCondition] = {}
         with suppress(VirshError, PartError):  # The kill at the end of the stop makes up for it.
-            await self._handover.settle(Assignment())
+            await self._source.settle(Assignment())
             await self._duties.end_arrivals(Assignment())
         await self._pool.refresh()
         with suppress(VirshError):

@@ -3,13 +3,13 @@
 from functools import partial
 
 from mdcluster.core.model.failover import GuestState
-from mdcluster.failover.guests import memory
-from mdcluster.failover.guests.domain import GuestError
+from mdcluster.failover.guests.checks import memory
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.libvirt.processes import QemuWatch
+from mdcluster.failover.guests.libvirt.virsh import Virsh, command
 from mdcluster.failover.guests.notes import GuestKeeper, assignment_of, note, notes_of
 from mdcluster.failover.guests.permits import Permits
-from mdcluster.failover.guests.pool import Pool
-from mdcluster.failover.guests.processes import QemuWatch
-from mdcluster.failover.guests.virsh import Virsh, command
+from mdcluster.failover.guests.pool.pool import Pool
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.guests import PowerRequest
 from mdcluster.failover.model.records import GuestProgress

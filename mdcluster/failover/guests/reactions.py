@@ -6,8 +6,8 @@ from typing import Final
 from mdcluster.core.model.failover import GuestState, GuestStatus, GuestSubstate
 from mdcluster.core.model.places import GuestFacts
 from mdcluster.core.rules.failover.lifecycle import clipped
+from mdcluster.failover.guests.libvirt.virsh import GuestCondition
 from mdcluster.failover.guests.notes import WITH_QEMU
-from mdcluster.failover.guests.virsh import GuestCondition
 from mdcluster.failover.model.records import Assignment, GuestProgress, Progress
 
 RESTARTS_MAX: Final = 3
@@ -77,7 +77,7 @@ def facts_of(run: Progress, assignment: Assignment) -> tuple[GuestFacts, ...] | 
     notes, found = {one.uuid: one for one in run.guests}, list[GuestFacts]()
     for name, uuid, memory_mib in run.members:
         known = notes.get(uuid, GuestProgress(name))
-        is_live = known.state in WITH_QEMU or (known.is_home and assignment.is_moving(uuid))
+        is_live = known.state in WITH_QEMU or (known.is_resident and assignment.is_moving(uuid))
         found.append(GuestFacts(uuid, memory_mib, known.is_anchored, is_live))
     return (*found,)
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from mdcluster.core.model.failover import GuestState, GuestSubstate
+from mdcluster.failover.guests.libvirt.virsh import State
 from mdcluster.failover.guests.notes import GuestKeeper, note, notes_of
-from mdcluster.failover.guests.virsh import State
 
 BRIEF_MS: Final = 4000
 _PAUSE_CAUSES: Final = {  # by virDomainPausedReason

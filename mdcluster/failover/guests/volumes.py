@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from functools import lru_cache, partial
 
 from mdcluster.core.model.failover import GUESTS_MAX
-from mdcluster.failover.guests import checks
-from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
+from mdcluster.failover.guests.checks import checks
+from mdcluster.failover.guests.libvirt.domain import Domain, GuestError, parse_domain
+from mdcluster.failover.guests.moves.obstacles import PROGRAM_OBSTACLE
 from mdcluster.failover.guests.notes import GuestKeeper, note, notes_of
-from mdcluster.failover.guests.obstacles import PROGRAM_OBSTACLE
-from mdcluster.failover.guests.pool import Pool
+from mdcluster.failover.guests.pool.pool import Pool
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.host.lvm_locks import groups_of
 from mdcluster.failover.model.records import Assignment

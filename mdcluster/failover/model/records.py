@@ -30,6 +30,9 @@ from mdcluster.host.files import Sync, replace_file
 UNIT_RUN_DIR: Final = Path("/run/mdcluster")
 """The run directory of an agent that systemd starts."""
 MAPPER: Final = layout.MAPPER
+_RESIDENT_KEY: Final = '"is_resident":'
+_STORED_KEY: Final = '"is_home":'
+"""The released name of `GuestProgress.is_resident`. JSON escapes quotes, so only a key matches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -303,10 +306,10 @@ class GuestProgress(NamedTuple):
     is_starting: bool = False  # libvirt may still be working on that request
     is_stopping: bool = False  # The agent has begun to stop it, so its end is no choice of a user.
     # This host has its newest files: in this epoch, they were restored here or it has run here.
-    is_home: bool = False
+    is_resident: bool = False
     is_shadowed: bool = False  # Another guest of this name runs here, and must be left alone.
     uuid: str = ""
-    digest: str = ""  # of the bundle that the guest area is to have while the guest is at home
+    digest: str = ""  # of the bundle that the guest area is to have while the guest is resident
     is_away: bool = False  # It is not placed here, so its state must be learnt anew once it is.
     is_anchored: bool = False
     off_by_ms: int = 0  # A move has asked it to shut down, and kills it at this time.
@@ -409,7 +412,8 @@ class Mailbox:
         return _parse_plan(self._read("plan") or "{}")
 
     def report(self) -> Report:
-        return from_json(Report, json.loads(self._read("report") or "{}"), "report", strict=False)
+        text = (self._read("report") or "{}").replace(_STORED_KEY, _RESIDENT_KEY)
+        return from_json(Report, json.loads(text), "report", strict=False)
 
     def lease_ms(self) -> int:
         return int(self._read("lease") or 0)
@@ -430,7 +434,8 @@ class Mailbox:
             return ""
 
     def _write(self, name: str, value: object) -> None:
-        replace_file(self.directory / name, json_line(value), Sync.NOTHING)
+        line = json_line(value).replace(_RESIDENT_KEY.encode(), _STORED_KEY.encode())
+        replace_file(self.directory / name, line, Sync.NOTHING)
 
 
 def json_line(value: Any) -> bytes:

@@ -13,8 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mdcluster.failover.guests.pool import libvirt_files
-from mdcluster.failover.guests.processes import GuestProcesses
+from mdcluster.failover.guests.libvirt.processes import GuestProcesses
+from mdcluster.failover.guests.pool.pool import libvirt_files
 from mdcluster.failover.host import systemd
 from mdcluster.failover.host.cgroups import Cgroups
 from mdcluster.failover.host.commands import Commands

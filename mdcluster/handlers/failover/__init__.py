@@ -8,8 +8,8 @@ arrays, `candidates.py` asks each candidate whether it could run the services, a
 the guests checked. For a running failover, `live_changes.py` lists the arrays to
 activate and the services that would restart.
 
-Before a planned move, `users.py` asks the owner for other users of the arrays, and `migrations.py`
-asks whether the guests can migrate live. `arrivals.py` has the target's answer.
+Before a planned move, `migrations.py` asks whether the guests can migrate live. `arrivals.py` has
+the target's answer.
 
 On each node, `link.py` passes the core's orders and these questions to the agent (`failover/`), and
 its reports back. `launcher.py` starts the agent, and `replacement.py` replaces it after an upgrade.

@@ -1,8 +1,8 @@
 """The target's check that it has the files and resources of moving guests, as they run now.
 
 The guest area has what a guest boots with. A migration needs more, such as the CD in a drive. So
-the target asks the source for each guest's running XML. `guests/obstacles.py` has the source's
-check.
+the target asks the source for each guest's running XML. `guests/moves/obstacles.py` has the
+source's check.
 
 A command asks for the check. So does the source before it sends, when the target has the volumes.
 """
@@ -21,10 +21,11 @@ from mdcluster.core.rules.failover.guests import guest_names
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.rules.failover.places import places_by_name
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests import memory, migratable, obstacles
-from mdcluster.failover.guests.domain import Domain, parse_domain
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.processes import find_qemu
+from mdcluster.failover.guests.checks import memory
+from mdcluster.failover.guests.libvirt.domain import Domain, parse_domain
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.processes import find_qemu
+from mdcluster.failover.guests.moves import migratable, obstacles
 from mdcluster.failover.model.guests import (
     GuestObstacle,
     GuestRequest,

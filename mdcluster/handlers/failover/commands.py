@@ -1,5 +1,6 @@
 """The handlers of the failover verbs."""
 
+import logging
 import time
 from collections.abc import Mapping, Sequence
 from typing import Final, TypeGuard
@@ -12,25 +13,29 @@ from mdcluster.control.routine_waits import ROUTINE_MS
 from mdcluster.control.server import ReplySink
 from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
 from mdcluster.core.events import ChangeRequested
-from mdcluster.core.model.failover import GuestState, Mode, Stage
-from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId
+from mdcluster.core.model.failover import Failover, GuestState, Mode, Stage
+from mdcluster.core.model.ids import CLUSTER_KEY, ArrayId, NodeId
 from mdcluster.core.model.reasons import Code, Refusal
 from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.core.view import NodeView
-from mdcluster.errors import RequestError
+from mdcluster.errors import MdclusterError, RequestError
 from mdcluster.handlers.failover import errands, readiness
 from mdcluster.handlers.failover.configuring import Checked, Configurator
 from mdcluster.handlers.failover.goals import Goal, GuestsGoal
 from mdcluster.handlers.failover.migrations import MoveChecker, Prospect, runs_guests_now
-from mdcluster.handlers.failover.users import other_users
 from mdcluster.handlers.node_access import NodeAccess
 from mdcluster.handlers.proposals import TAKE_EFFECT_TIMEOUT_S, Proposals
 from mdcluster.requests.change_request import ChangeRequest
 from mdcluster.requests.failover import AnyFailoverArgs, node_name
+from mdcluster.runtime.calls import FAILOVER_USERS
+from mdcluster.runtime.remote import RemoteCalls
 from mdcluster.status.failover.reports import info_of, infos
 from mdcluster.status.views import WRITER_ROLE, connected_nodes, node_names
 
+log = logging.getLogger(__name__)
+
+_USERS_TIMEOUT_S: Final = 12.0
 _STEP_TIMEOUT_S: Final = 600.0
 """How long a command waits for one step of a failover that reports no problem. Such a step may be
 as slow as a database's recovery."""
@@ -109,7 +114,8 @@ class FailoverCommands:
                 continue
             for name in (x for x in info.holders if self._gives_up(goal, args, info, x)):
                 voter, calls = cluster.voter_named(name), self._node.runtime.remote_calls
-                if users := voter and voter.node and await other_users(calls, failover, voter.node):
+                node = voter and voter.node
+                if users := node and await _other_users(calls, failover, node):
                     found.append(f"{info.name} has other users on {name}: {', '.join(users)}")
         if found and not (isinstance(args, FailoverArgs | FailoverMoveArgs) and args.force):
             hint = "nothing was stopped; end them, or let --failover-move with --force end them"
@@ -321,3 +327,18 @@ def _progress_text(info: FailoverInfo, view: NodeView) -> str:
         releasing = listed(info.stopping_holders)
         return releasing and f"{info.name} is being deactivated on {releasing}"
     return f"{info.name} is {state_text(info) if info.owner else 'being activated'}"
+
+
+async def _other_users(calls: RemoteCalls, failover: Failover, node: NodeId) -> list[str]:
+    """Ask a holder which programs, mounts and loop devices use the arrays besides the services.
+
+    A holder that is silent gives an empty list, so the move goes ahead.
+    """
+    ownership = places.as_seen_by(failover, node).ownership
+    if not (ownership and places.is_live(ownership)) or failover.mode is not Mode.AUTOMATIC:
+        return []
+    try:
+        return await calls.call(node, FAILOVER_USERS, failover.key, _USERS_TIMEOUT_S)
+    except MdclusterError as error:
+        log.warning("cannot ask a holder of a failover for its other users: %s", error)
+        return []

@@ -26,13 +26,13 @@ from mdcluster.core.node import Node
 from mdcluster.core.rules.failover.guests import guest_names, guests_off
 from mdcluster.core.rules.failover.lifecycle import failover_of
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests.bundles import decode, encode
-from mdcluster.failover.guests.domain import GuestError
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.local import LocalGuests
-from mdcluster.failover.guests.packing import Packer
-from mdcluster.failover.guests.sealing import has_secrets
-from mdcluster.failover.guests.sets import StoredSets, failovers_with_sets
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.local import LocalGuests
+from mdcluster.failover.guests.pool.bundles import decode, encode
+from mdcluster.failover.guests.pool.packing import Packer
+from mdcluster.failover.guests.pool.sealing import has_secrets
+from mdcluster.failover.guests.pool.sets import StoredSets, failovers_with_sets
 from mdcluster.failover.model.guests import GuestRequest, SetOffer
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.mesh.roster import LinkState

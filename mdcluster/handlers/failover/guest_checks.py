@@ -24,17 +24,17 @@ from mdcluster.core.rules.failover import places
 from mdcluster.core.rules.failover.guests import guest_names, guests_off
 from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests import checks, memory
-from mdcluster.failover.guests.domain import Domain, GuestError, parse_domain
-from mdcluster.failover.guests.imports import new_guests
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.local import LocalGuest, LocalGuests
-from mdcluster.failover.guests.processes import find_qemu
-from mdcluster.failover.guests.receipts import Receipts
-from mdcluster.failover.guests.safeguards import missing_safeguards, shutdown_problem
-from mdcluster.failover.guests.sealing import sealing_problems
-from mdcluster.failover.guests.validation import Validator
-from mdcluster.failover.guests.virsh import QUERY_S, QUERY_TIMEOUT_MS, Virsh
+from mdcluster.failover.guests.checks import checks, memory
+from mdcluster.failover.guests.checks.safeguards import missing_safeguards, shutdown_problem
+from mdcluster.failover.guests.checks.validation import Validator
+from mdcluster.failover.guests.libvirt.domain import Domain, GuestError, parse_domain
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.local import LocalGuest, LocalGuests
+from mdcluster.failover.guests.libvirt.processes import find_qemu
+from mdcluster.failover.guests.libvirt.virsh import QUERY_S, QUERY_TIMEOUT_MS, Virsh
+from mdcluster.failover.guests.pool.imports import new_guests
+from mdcluster.failover.guests.pool.receipts import Receipts
+from mdcluster.failover.guests.pool.sealing import sealing_problems
 from mdcluster.failover.host.commands import PATH, CommandOutcome
 from mdcluster.failover.model.guests import Draft, PreparedGuests, is_guest_name
 from mdcluster.failover.model.records import Blocker, Hazard, Problem, Spec

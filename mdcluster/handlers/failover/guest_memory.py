@@ -12,8 +12,8 @@ from typing import Final
 from mdcluster.config.settings import Settings
 from mdcluster.core.model.ids import NodeId
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.memory import for_failovers_mib
+from mdcluster.failover.guests.checks.memory import for_failovers_mib
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
 from mdcluster.handlers.failover.pools import PERIOD_S, Pools
 from mdcluster.runtime.calls import GUESTS_MEMORY
 from mdcluster.runtime.remote import RemoteCalls

@@ -22,7 +22,7 @@ from mdcluster.core.rules.failover.guests import may_seal
 from mdcluster.core.rules.failover.lifecycle import clipped, failover_of, holder_of
 from mdcluster.core.rules.forecast.facts import Difference
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests.blobs import Blobs
+from mdcluster.failover.guests.pool.blobs import Blobs
 from mdcluster.failover.guests.reactions import facts_of, statuses_of
 from mdcluster.failover.model import questions
 from mdcluster.failover.model.differences import difference

@@ -22,9 +22,9 @@ from mdcluster.core.rules.failover.guests import guest_names, has_guests
 from mdcluster.core.rules.failover.lifecycle import clipped, failover_of
 from mdcluster.core.rules.failover.places import as_seen_by
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests.blobs import Blobs
-from mdcluster.failover.guests.bundles import decode, encode
-from mdcluster.failover.guests.domain import Domain, GuestError
+from mdcluster.failover.guests.libvirt.domain import Domain, GuestError
+from mdcluster.failover.guests.pool.blobs import Blobs
+from mdcluster.failover.guests.pool.bundles import decode, encode
 from mdcluster.failover.model.records import (
     ListedGuest,
     Mailbox,
@@ -212,7 +212,7 @@ class Pools:
         return (*self._area_problems(failover.key), *pool.holders_problems)
 
     def holders_problems(self, key: ArrayId) -> tuple[str, ...]:
-        """Return why the area lacks the newest bundle of a guest that is at home here."""
+        """Return why the area lacks the newest bundle of a guest that is resident here."""
         run = _run_in(self._report, key)
         return (*self._area_problems(key), *(run.pool_problems if run else ()))
 
@@ -266,7 +266,7 @@ class Pools:
             pool.is_converting = not may_start
             if pool.is_converting:
                 order = pool.order = None
-            has_all = order is not None and _is_all_home(
+            has_all = order is not None and _are_all_resident(
                 failover, _run_in(self._report, key), order
             )
             may_be_lost = has_all or (order is not None and bool(failover.importer))
@@ -415,7 +415,7 @@ def _run_in(report: Report, key: str) -> Progress | None:
     return next((run for run in report.runs if run.job.group == key), None)
 
 
-def _is_all_home(failover: Failover, run: Progress | None, order: Order) -> bool:
+def _are_all_resident(failover: Failover, run: Progress | None, order: Order) -> bool:
     """Return whether this host has all guests, apart from those that other holders store again.
 
     A run of an earlier epoch does not count, since the next one inherits none of its guests.

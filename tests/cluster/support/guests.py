@@ -3,8 +3,8 @@
 import os
 import signal
 
-from mdcluster.failover.guests.blobs import Blobs
-from mdcluster.failover.guests.bundles import decode, expanded
+from mdcluster.failover.guests.pool.blobs import Blobs
+from mdcluster.failover.guests.pool.bundles import decode, expanded
 from mdcluster.failover.model.records import Mailbox
 from tests.cluster.support.commands import assert_succeeded, create, mdcadm
 from tests.cluster.support.harness import Cluster

@@ -241,19 +241,19 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "failover/agent/run:Run._tell_parts": Harmless(
         "Another host gets the array only after a stop or a fence."),
     "failover/agent/run:Run._try_to_stop": Harmless("No other host mounts the array meanwhile."),
-    "failover/guests/handover:Handover._hold_back": Harmless(
+    "failover/guests/moves/source:MoveSource._hold_back": Harmless(
         "A failed migration leaves one running copy."),
-    "failover/guests/handover:Handover._kill": Harmless(
+    "failover/guests/moves/source:MoveSource._kill": Harmless(
         "The guest loses its power, and restarts on the same disks."),
-    "failover/guests/duties:Duties.end_arrivals": Harmless("That copy has never run."),
+    "failover/guests/moves/duties:Duties.end_arrivals": Harmless("That copy has never run."),
     "failover/guests/part:Guests._send": Harmless("The guests that are due start later."),
     "failover/guests/part:Guests._watch": Prevented("The agent kills the second copy."),
     "failover/guests/part:Guests._tend": Harmless("The guest restarts on the same disks."),
-    "failover/guests/sending:GuestMigration._end_backup": Harmless(
+    "failover/guests/moves/sending:GuestMigration._end_backup": Harmless(
         "The guest keeps its disks, and the backup reports its failure."),
-    "failover/guests/sending:GuestMigration._resume": Harmless("The guest stays paused."),
-    "failover/guests/sending:GuestMigration.run": Harmless("The guest migrates through ssh."),
-    "failover/guests/transport:choose": Harmless("The guest migrates through ssh."),
+    "failover/guests/moves/sending:GuestMigration._resume": Harmless("The guest stays paused."),
+    "failover/guests/moves/sending:GuestMigration.run": Harmless("The guest migrates through ssh."),
+    "failover/guests/moves/transport:choose": Harmless("The guest migrates through ssh."),
     "failover/host/commands:CommandOutcome.logged_summary": Harmless(
         "The caller handles the failure."),
     "failover/host/lvm_locks:VolumeGroupLocks.lock": Prevented("The move waits for the lock."),
@@ -364,7 +364,8 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
         "The start or an lvextend fails on that host."),
     "handlers/failover/replacement:Replacer.replace_if_outdated": Harmless(
         "The old agent keeps running the failovers."),
-    "handlers/failover/users:other_users": Harmless("The move ends those users, as any stop does."),
+    "handlers/failover/commands:_other_users": Harmless(
+        "The move ends those users, as any stop does."),
     "handlers/fence_drill:FenceDrill.plan": Harmless(
         "The named node is fenced as in a real failure."),
     "handlers/forecast/monitor:ForecastMonitor._current_risks": Harmless(

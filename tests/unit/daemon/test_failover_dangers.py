@@ -14,10 +14,10 @@ from mdcluster.core.model.failover import (
     Volume,
 )
 from mdcluster.daemon.checks.failovers import nested_mounts, unlisted_guests, unstorable_guests
-from mdcluster.failover.guests import sealing
-from mdcluster.failover.guests.bundles import Bundle
-from mdcluster.failover.guests.safeguards import HOOK
-from mdcluster.failover.guests.sealing import NO_LIBRARY, NO_PLACE
+from mdcluster.failover.guests.checks.safeguards import HOOK
+from mdcluster.failover.guests.pool import sealing
+from mdcluster.failover.guests.pool.bundles import Bundle
+from mdcluster.failover.guests.pool.sealing import NO_LIBRARY, NO_PLACE
 from mdcluster.members.guest_area import region_of
 from tests.support.largest_array import uuid
 from tests.support.mock_libvirt import guest_xml

@@ -21,8 +21,8 @@ from mdcluster.core.model.failover import (
 )
 from mdcluster.core.model.ids import CLUSTER_KEY
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests.bundles import Bundle, decode, expanded
-from mdcluster.failover.guests.sets import failovers_with_sets
+from mdcluster.failover.guests.pool.bundles import Bundle, decode, expanded
+from mdcluster.failover.guests.pool.sets import failovers_with_sets
 from mdcluster.handlers.failover import conversion
 from mdcluster.mesh.roster import LinkState
 from mdcluster.runtime.calls import GUESTS_FROM_SETS

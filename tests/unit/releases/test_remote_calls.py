@@ -281,3 +281,13 @@ async def test_an_agent_of_the_previous_release_answers_each_question(old_python
     finally:
         agent.kill()
         await agent.wait()
+
+
+def test_the_agents_report_keeps_the_key_of_a_resident_guest(tmp_path):
+    (mailbox := Mailbox(tmp_path)).create()
+    guest = records.GuestProgress("web", detail='"is_resident": "is_home":', is_resident=True)
+    job = records.Job("r", 1, records.Action.RUN)
+    report = records.Report((records.Progress(job, records.HostSetup(), guests=(guest,)),))
+    mailbox.write(report)
+    stored = json.loads((mailbox.directory / "report").read_text())["runs"][0]["guests"][0]
+    assert stored["is_home"] is True and mailbox.report() == report

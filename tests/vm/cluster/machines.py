@@ -8,8 +8,8 @@ flash chip for UEFI variables. Its firmware is SeaBIOS nevertheless, which boots
 import time
 from contextlib import suppress
 
-from mdcluster.failover.guests.bundles import decode
-from mdcluster.failover.guests.domain import GuestError
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.pool.bundles import decode
 from tests.vm.cluster import counter
 from tests.vm.cluster.installed import InstalledCluster, installed_lab_args
 from tests.vm.cluster.recipes import LIMIT_S, shell

@@ -11,8 +11,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from mdcluster.core.model.failover import Action, Layer, LayerKind
-from mdcluster.failover.guests.bundles import Bundle
-from mdcluster.failover.guests.sealing_keys import SealingKeys
+from mdcluster.failover.guests.pool.bundles import Bundle
+from mdcluster.failover.guests.pool.sealing_keys import SealingKeys
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.records import HostSetup, Job, Progress, Spec, VolumeSpec

@@ -3,7 +3,7 @@
 import mmap
 
 from mdcluster.errors import MdclusterError
-from mdcluster.failover.guests import bundles
+from mdcluster.failover.guests.pool import bundles
 from mdcluster.members import guest_area
 from mdcluster.metadata.guest_area import MAGIC, GuestRegion
 from tests.walk.pool.model import Files, chains, normalized

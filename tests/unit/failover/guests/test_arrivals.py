@@ -6,8 +6,9 @@ from unittest.mock import Mock
 import pytest
 
 from mdcluster.core.model.failover import Duty
-from mdcluster.failover.guests import departure, processes, sending
-from mdcluster.failover.guests.bundles import expanded
+from mdcluster.failover.guests.libvirt import processes
+from mdcluster.failover.guests.moves import departure, sending
+from mdcluster.failover.guests.pool.bundles import expanded
 from mdcluster.failover.guests.reactions import statuses_of
 from mdcluster.failover.model.records import DutyProgress
 from tests.support.failover_rig import until

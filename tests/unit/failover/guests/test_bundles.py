@@ -6,10 +6,10 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from mdcluster.failover.guests import packing
-from mdcluster.failover.guests.bundles import Bundle, decode, encode, expanded
-from mdcluster.failover.guests.domain import GuestError
-from mdcluster.failover.guests.running_devices import carried_over, running_xml
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.pool import packing
+from mdcluster.failover.guests.pool.bundles import Bundle, decode, encode, expanded
+from mdcluster.failover.guests.pool.running_devices import carried_over, running_xml
 from tests.support.mock_libvirt import disk_xml, guest_uuid, guest_xml
 
 XML, UUID = guest_xml("web", "/dev/md/r1"), guest_uuid("web")

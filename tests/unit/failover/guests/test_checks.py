@@ -6,11 +6,11 @@ from unittest.mock import MagicMock
 import pytest
 
 from mdcluster.core.model.failover import Layer, LayerKind
-from mdcluster.failover.guests import checks
-from mdcluster.failover.guests.domain import parse_domain
-from mdcluster.failover.guests.safeguards import shutdown_problem
-from mdcluster.failover.guests.validation import VALID_S, Validator, trial_xml
-from mdcluster.failover.guests.virsh import Virsh
+from mdcluster.failover.guests.checks import checks
+from mdcluster.failover.guests.checks.safeguards import shutdown_problem
+from mdcluster.failover.guests.checks.validation import VALID_S, Validator, trial_xml
+from mdcluster.failover.guests.libvirt.domain import parse_domain
+from mdcluster.failover.guests.libvirt.virsh import Virsh
 from mdcluster.failover.model.records import Blocker, Hazard
 from mdcluster.handlers.failover.guest_checks import Inspector
 from tests.support.guest_hosts import SPEC

@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from mdcluster.failover.guests import last_stop
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt import last_stop
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
 
 START = "2026-03-01 10:00:00.000+0000: starting up libvirt version: 9.0.0, package: 9.0.0-4\n"
 LIBVIRT, STRANGER = " from pid 700 (<unknown process>)", " from pid 9 (<unknown process>)"

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.model.failover import Layer, LayerKind
-from mdcluster.failover.guests import checks, locations
-from mdcluster.failover.guests.domain import parse_domain
-from mdcluster.failover.guests.locations import Location, Locator
+from mdcluster.failover.guests.checks import checks, locations
+from mdcluster.failover.guests.checks.locations import Location, Locator
+from mdcluster.failover.guests.libvirt.domain import parse_domain
 from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.model.records import Spec, VolumeSpec
 from tests.support import guest_hosts

@@ -3,8 +3,8 @@
 import pytest
 
 from mdcluster.core.model.failover import Action
-from mdcluster.failover.guests import migratable, obstacles
-from mdcluster.failover.guests.domain import parse_domain
+from mdcluster.failover.guests.libvirt.domain import parse_domain
+from mdcluster.failover.guests.moves import migratable, obstacles
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.records import HostSetup, Job, Progress
 from tests.support.guest_hosts import SPEC as ON_R

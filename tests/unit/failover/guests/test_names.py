@@ -5,11 +5,11 @@ import sys
 
 import pytest
 
-from mdcluster.failover.guests import virsh
+from mdcluster.failover.guests.libvirt import virsh
+from mdcluster.failover.guests.libvirt.processes import find_qemu
+from mdcluster.failover.guests.libvirt.virsh import Virsh, VirshError
+from mdcluster.failover.guests.moves.unmanaged import UnmanagedMigration
 from mdcluster.failover.guests.permits import GuestMark, Permits
-from mdcluster.failover.guests.processes import find_qemu
-from mdcluster.failover.guests.unmanaged import UnmanagedMigration
-from mdcluster.failover.guests.virsh import Virsh, VirshError
 from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.model.guests import NAME_BYTES_MAX, is_guest_name
 from tests.support.mock_libvirt import guest_uuid, guest_xml

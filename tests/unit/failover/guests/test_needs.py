@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.failover.guests import checks, memory
-from mdcluster.failover.guests.domain import number_set, parse_domain
-from mdcluster.failover.guests.validation import trial_xml
+from mdcluster.failover.guests.checks import checks, memory
+from mdcluster.failover.guests.checks.validation import trial_xml
+from mdcluster.failover.guests.libvirt.domain import number_set, parse_domain
 from mdcluster.failover.model.records import Blocker, Hazard, VolumeSpec
 from tests.support.guest_hosts import SPEC
 from tests.support.mock_libvirt import disk_xml, guest_xml

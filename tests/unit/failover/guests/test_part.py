@@ -9,8 +9,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from mdcluster.core.model.failover import Duty, GuestState, GuestStatus
-from mdcluster.failover.guests import last_stop, processes, reactions, stalls, virsh
 from mdcluster.failover.guests import part as guests_part
+from mdcluster.failover.guests import reactions, stalls
+from mdcluster.failover.guests.libvirt import last_stop, processes, virsh
 from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.model.records import DutyProgress, Spec, VolumeSpec
 from mdcluster.failover.parts.part import PartError

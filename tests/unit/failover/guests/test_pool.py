@@ -8,11 +8,11 @@ from unittest.mock import patch
 
 import pytest
 
-from mdcluster.failover.guests import packing, pool
-from mdcluster.failover.guests.bundles import decode, encode, expanded
-from mdcluster.failover.guests.domain import GuestError
-from mdcluster.failover.guests.imports import new_guests
-from mdcluster.failover.guests.receipts import Receipts
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.pool import packing, pool
+from mdcluster.failover.guests.pool.bundles import decode, encode, expanded
+from mdcluster.failover.guests.pool.imports import new_guests
+from mdcluster.failover.guests.pool.receipts import Receipts
 from mdcluster.failover.parts.part import PartError
 from tests.support.failover_rig import until
 from tests.support.guest_hosts import SPEC

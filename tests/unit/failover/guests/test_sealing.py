@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.model.failover import Layer, LayerKind
-from mdcluster.failover.guests import sealing, sealing_keys
-from mdcluster.failover.guests.bundles import Bundle, decode, encode
-from mdcluster.failover.guests.domain import GuestError, parse_domain
-from mdcluster.failover.guests.sealing import WITHHELD, seal, sealing_problems, unseal
+from mdcluster.failover.guests.libvirt.domain import GuestError, parse_domain
+from mdcluster.failover.guests.pool import sealing, sealing_keys
+from mdcluster.failover.guests.pool.bundles import Bundle, decode, encode
+from mdcluster.failover.guests.pool.sealing import WITHHELD, seal, sealing_problems, unseal
 from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.failover.model.records import VolumeSpec
 from mdcluster.failover.parts.part import PartError

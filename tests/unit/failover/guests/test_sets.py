@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.failover.guests.bundles import Bundle, expanded
-from mdcluster.failover.guests.sets import StoredSets
+from mdcluster.failover.guests.pool.bundles import Bundle, expanded
+from mdcluster.failover.guests.pool.sets import StoredSets
 from tests.support.mock_libvirt import guest_xml
 from tests.support.stored_sets import store_set
 

@@ -7,13 +7,15 @@ import pytest
 
 from mdcluster.core.model.failover import Duty
 from mdcluster.core.model.places import Share
-from mdcluster.failover.guests import memory, pool, power
-from mdcluster.failover.guests.bundles import expanded
-from mdcluster.failover.guests.domain import GuestError
+from mdcluster.failover.guests import power
+from mdcluster.failover.guests.checks import memory
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.libvirt.virsh import Virsh
+from mdcluster.failover.guests.moves.sending import GuestMigration
 from mdcluster.failover.guests.permits import Permits
+from mdcluster.failover.guests.pool import pool
+from mdcluster.failover.guests.pool.bundles import expanded
 from mdcluster.failover.guests.reactions import facts_of, statuses_of
-from mdcluster.failover.guests.sending import GuestMigration
-from mdcluster.failover.guests.virsh import Virsh
 from mdcluster.failover.model.guests import GuestObstacle, PowerRequest
 from mdcluster.failover.model.records import ListedGuest
 from tests.support.failover_rig import until
@@ -197,8 +199,8 @@ async def test_a_migration_begins_only_once_the_previous_one_has_logged_in(one_l
 
 async def test_libvirt_is_not_asked_about_logins_while_more_may_begin(spread, monkeypatch):
     a, b = spread
-    monkeypatch.setattr("mdcluster.failover.guests.sending.LOGIN_POLL_S", 0.01)
-    monkeypatch.setattr("mdcluster.failover.guests.sending.PROGRESS_PERIOD_S", 3600)
+    monkeypatch.setattr("mdcluster.failover.guests.moves.sending.LOGIN_POLL_S", 0.01)
+    monkeypatch.setattr("mdcluster.failover.guests.moves.sending.PROGRESS_PERIOD_S", 3600)
     a.switch("web.held-copying")
     with patch.object(GuestMigration, "_job_info", autospec=True) as job_info:
         moving = asyncio.create_task(move(a, b, 2, ("web",), kept=(("mail",), ("db",))))

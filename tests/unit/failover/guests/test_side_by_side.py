@@ -6,8 +6,8 @@ from unittest.mock import patch
 import pytest
 
 from mdcluster.failover.guests import bounds
-from mdcluster.failover.guests.domain import GuestError
-from mdcluster.failover.guests.virsh import Virsh
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.libvirt.virsh import Virsh
 from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.parts.part import PartError
 from mdcluster.failover.parts.volumes import Volumes

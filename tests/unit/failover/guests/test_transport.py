@@ -4,10 +4,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from mdcluster.failover.guests import transport
-from mdcluster.failover.guests.domain import GuestError
-from mdcluster.failover.guests.transport import asks_for_tls
-from mdcluster.failover.guests.unmanaged import UnmanagedMigration
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.moves import transport
+from mdcluster.failover.guests.moves.transport import asks_for_tls
+from mdcluster.failover.guests.moves.unmanaged import UnmanagedMigration
 from mdcluster.failover.host.commands import CommandOutcome
 
 TLS = "migrate_tls_force = 1\nmigrate_tls_x509_verify=1  # both sides\n"

@@ -5,10 +5,10 @@ from xml.etree import ElementTree
 
 import pytest
 
-from mdcluster.failover.guests.domain import GuestError
-from mdcluster.failover.guests.processes import QemuWatch
-from mdcluster.failover.guests.sending import GuestJob, GuestMigration, Place, uri_of
-from mdcluster.failover.guests.unmanaged import UnmanagedMigration, with_ticket
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.libvirt.processes import QemuWatch
+from mdcluster.failover.guests.moves.sending import GuestJob, GuestMigration, Place, uri_of
+from mdcluster.failover.guests.moves.unmanaged import UnmanagedMigration, with_ticket
 from tests.support.failover_rig import until
 
 

@@ -1,16 +1,16 @@
 """Keeps a failover's guest area and this host's libvirt equal, while this host holds the failover.
 
-There is one rule. The host on which a guest is *at home* has the area follow its libvirt, and any
-other host restores the guest from the area before it can start. A guest is at home where it was
+There is one rule. The host on which a guest is *resident* has the area follow its libvirt, and any
+other host restores the guest from the area before it can start. A guest is resident where it was
 last restored, where it has arrived and run, or where somebody has added it.
 
 * A host restores only the guests that are placed on it, and only from a reading of this turn.
 * Only the owner adds a guest, and not during a move.
-* A guest that moves without running stays at home until the area has its last bundle.
+* A guest that moves without running stays resident until the area has its last bundle.
 * The pool lists every UUID of the area. A guest whose name is taken has its UUID as its name.
 * A host's own files add a guest that the area has already only if that guest runs on the arrays.
-* The daemon stores whatever the notes name, for as long as they name it. So if a bundle of the
-  former home arrives late, the present home replaces it again.
+* The daemon stores whatever the notes name, for as long as they name it. So if the previous
+  host's bundle arrives late, the present host overwrites it.
 
 `watch` runs beside the failover's other steps, which can take minutes. After a pivot to another
 disk, a takeover would use the old disk until the new bundle is stored.
@@ -25,18 +25,18 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.core.model.failover import GUESTS_MAX, GuestState
-from mdcluster.failover.guests import checks
-from mdcluster.failover.guests.blobs import Blobs
-from mdcluster.failover.guests.bundles import Bundle, decode
-from mdcluster.failover.guests.domain import Domain, GuestError
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.local import LocalGuest, LocalGuests, Scan
+from mdcluster.failover.guests.checks import checks
+from mdcluster.failover.guests.libvirt.domain import Domain, GuestError
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.local import LocalGuest, LocalGuests, Scan
+from mdcluster.failover.guests.libvirt.virsh import Virsh
 from mdcluster.failover.guests.notes import WITH_QEMU, GuestKeeper, assignment_of, note, notes_of
-from mdcluster.failover.guests.packing import Packer, restore_state
 from mdcluster.failover.guests.permits import GuestMark, Permits
-from mdcluster.failover.guests.receipts import Newer, Receipts
-from mdcluster.failover.guests.sealing_keys import Sealing, SealingKeys
-from mdcluster.failover.guests.virsh import Virsh
+from mdcluster.failover.guests.pool.blobs import Blobs
+from mdcluster.failover.guests.pool.bundles import Bundle, decode
+from mdcluster.failover.guests.pool.packing import Packer, restore_state
+from mdcluster.failover.guests.pool.receipts import Newer, Receipts
+from mdcluster.failover.guests.pool.sealing_keys import Sealing, SealingKeys
 from mdcluster.failover.host.directory_watch import DirectoryWatch
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.records import (
@@ -143,9 +143,11 @@ class Pool:
         return assignment_of(self._host, self._keeper)
 
     def versions_of(self, uuid: str) -> tuple[Bundle | None, LocalGuest | None]:
-        """Return the guest as the area has it, and as it is here if this host is its home."""
-        is_home = any(one.is_home and one.uuid == uuid for one in self._keeper.progress.guests)
-        return self._stored.get(uuid), self._scan.guests.get(uuid) if is_home else None
+        """Return the guest as the area has it, and as it is here if it is resident here."""
+        is_resident = any(
+            one.is_resident and one.uuid == uuid for one in self._keeper.progress.guests
+        )
+        return self._stored.get(uuid), self._scan.guests.get(uuid) if is_resident else None
 
     async def in_thread[T](self, work: Callable[[], T]) -> T:
         key = f"the guests' files of {self._keeper.progress.job.spec.name}"
@@ -182,7 +184,7 @@ class Pool:
 
     async def refresh(self) -> None:
         """Bring the notes up to date for a stop, in which the layers and mounts may be gone."""
-        if self._is_open or any(one.is_home for one in self._keeper.progress.guests):
+        if self._is_open or any(one.is_resident for one in self._keeper.progress.guests):
             await self._round()
 
     def close(self) -> None:
@@ -219,8 +221,8 @@ class Pool:
             self.has_read = True
             self._receipts.add(self._stored.keys() - {*self._keeper.progress.deleted})
         scan = self._local.scan()
-        homes = (x for one in self._keeper.progress.guests if (x := scan.guests.get(one.uuid)))
-        own = (path for guest in homes for path in self._packer.directories(guest.domain))
+        residents = (x for one in self._keeper.progress.guests if (x := scan.guests.get(one.uuid)))
+        own = (path for guest in residents for path in self._packer.directories(guest.domain))
         self._directories = [*self._local.directories, *own]
         return scan
 
@@ -255,7 +257,7 @@ class Pool:
         return self._bundle(known.uuid, known.digest) or self._stored.get(known.uuid)
 
     def _may_take(self, guest: LocalGuest) -> bool:
-        """Return whether this host's libvirt may become the guest's home.
+        """Return whether the guest may become resident with the files in this host's libvirt.
 
         It may not if the guest was admitted for a migration, since that copy may never have run.
         During a move, the owner adds a guest only if the hook may have let one start just before.
@@ -279,7 +281,7 @@ class Pool:
 
         def is_left(one: GuestProgress) -> bool:
             has_ended = assignment.is_foreign(one.uuid) and one.state not in WITH_QEMU
-            return one.is_home and (one.uuid in listed or has_ended)
+            return one.is_resident and (one.uuid in listed or has_ended)
 
         settled = {*listed, *(order.deleted if order else ())}
         self._keeper.note_guests(
@@ -291,7 +293,7 @@ class Pool:
         """Between two rounds, a guest may have taken the name of a deleted or renamed one."""
         renamed = {}
         for known in self._keeper.progress.guests:
-            if not known.is_home or known.name in self._scan.errors:
+            if not known.is_resident or known.name in self._scan.errors:
                 continue
             guest = self._scan.guests.get(known.uuid) if known.uuid else self._named(known.name)
             if guest:
@@ -302,7 +304,9 @@ class Pool:
                 last = self._last_bundle(known)
                 if last and (last.xml or known.state in _ENDED or self._named(known.name)):
                     self._remove(known, "it is no longer defined")
-        taken = {one.name for one in self._keeper.progress.guests if one.is_home} - renamed.keys()
+        taken = {
+            one.name for one in self._keeper.progress.guests if one.is_resident
+        } - renamed.keys()
         if renamed and taken.isdisjoint(one.name for one in renamed.values()):
             self._replace(renamed.keys(), renamed.values())
 
@@ -356,12 +360,14 @@ class Pool:
         self._keeper.note_guests(progress.guests, editions=editions)
 
     async def _add(self, order: PoolOrder) -> list[str]:
-        """Make the guests at home that this host adds or finds running. Return why a guest is left
+        """Make the guests resident that this host adds or finds running. Return why a guest is left
         out."""
         problems, stored_names = [], self._stored_names()
         for uuid, guest in self._scan.guests.items():
             notes = self._keeper.progress.guests
-            if any(one.is_home and (one.name == guest.name or one.uuid == uuid) for one in notes):
+            if any(
+                one.is_resident and (one.name == guest.name or one.uuid == uuid) for one in notes
+            ):
                 continue
             if not (
                 self._may_take(guest) and await self.in_thread(partial(self._joins, guest, order))
@@ -383,7 +389,7 @@ class Pool:
             is_known = order.is_import or uuid in self._stored
             state = _first_state(order, uuid, guest.name) if is_known else GuestState.OFF
             state = GuestState.RUNNING if guest.is_running else state
-            self._replace((), [GuestProgress(guest.name, state, is_home=True, uuid=uuid)])
+            self._replace((), [GuestProgress(guest.name, state, is_resident=True, uuid=uuid)])
         return problems
 
     def _joins(self, guest: LocalGuest, order: PoolOrder) -> bool:
@@ -412,16 +418,16 @@ class Pool:
             self._on_arrays[guest.domain.uuid] = guest, verdict
         return verdict
 
-    # --- the guests that are not at home -------------------------------------------------------
+    # --- the guests that are not resident -------------------------------------------------------
 
     def _stored_names(self) -> dict[str, str]:
-        """Return the UUID of each guest in the area that is not at home here, nor deleted."""
+        """Return the UUID of each guest in the area that is not resident here, nor deleted."""
         progress, assignment, names = self._keeper.progress, self._assignment, dict[str, str]()
-        homes = {one.name: one.uuid for one in progress.guests if one.is_home}
-        uuids = self._stored.keys() - {*progress.deleted, *homes.values()}
+        residents = {one.name: one.uuid for one in progress.guests if one.is_resident}
+        uuids = self._stored.keys() - {*progress.deleted, *residents.values()}
         for uuid in sorted(uuids, key=lambda one: (not assignment.is_placed(one), one)):
             name = self._stored_name(uuid)
-            names[uuid if name in names or name in homes else name] = uuid
+            names[uuid if name in names or name in residents else name] = uuid
         return names
 
     def _stored_name(self, uuid: str) -> str:
@@ -435,7 +441,7 @@ class Pool:
         is taken.
         """
         before, problems = notes_of(self._keeper), list[str]()
-        notes = {name: one for name, one in before.items() if one.is_home}
+        notes = {name: one for name, one in before.items() if one.is_resident}
         for name, uuid in self._stored_names().items():
             known, own_name = before.get(name), self._stored_name(uuid)
             known = known._replace(uuid=uuid) if known and known.uuid in ("", uuid) else None
@@ -469,7 +475,8 @@ class Pool:
         notes |= notes_of(self._keeper)
         self._keeper.note_guests(
             tuple(
-                x._replace(is_shadowed=x.name in shadowed and not x.is_home) for x in notes.values()
+                x._replace(is_shadowed=x.name in shadowed and not x.is_resident)
+                for x in notes.values()
             )
         )
 
@@ -488,9 +495,9 @@ class Pool:
         for known in self._keeper.progress.guests:
             guest, error = self._scan.guests.get(known.uuid), self._scan.errors.get(known.name)
             is_sent = known.name in self._keeper.progress.duty.in_transit
-            if known.is_home and is_sent and not (guest and guest.is_running):
-                note(self._keeper, known.name, is_home=False, digest="")
-            elif known.is_home and guest:
+            if known.is_resident and is_sent and not (guest and guest.is_running):
+                note(self._keeper, known.name, is_resident=False, digest="")
+            elif known.is_resident and guest:
                 try:
                     await self._pack(known, guest)
                 except GuestError as failure:
@@ -499,9 +506,9 @@ class Pool:
                     with suppress(GuestError):
                         if (last := self._last_bundle(known)) and not last.is_stub:
                             await self._pack(known, guest, reads_state=False)
-            if known.is_home and error:
+            if known.is_resident and error:
                 problems.append(f"cannot store the guest {known.name}: {error}")
-            elif known.is_home:
+            elif known.is_resident:
                 self._packed.add(known.uuid)
         return problems
 
@@ -559,13 +566,13 @@ class Pool:
         return PoolMember(name, uuid, -(-known.domain.memory_kib // 1024) if known else 0)
 
     async def release(self, names: Collection[str]) -> None:
-        """End this host's part as the home of guests that had ended before the last `follow`, as
-        far as the area has their last bundles."""
+        """Give up the resident guests that had ended before the last `follow`, as far as the area
+        has their last bundles."""
         async with self._lock.alone():
             stored = self._packed - {*self._unstored()}
             for known in self._keeper.progress.guests:
                 if known.name in names and known.uuid in stored:
-                    note(self._keeper, known.name, is_home=False, is_away=True, digest="")
+                    note(self._keeper, known.name, is_resident=False, is_away=True, digest="")
 
     async def wait_until_stored(self, is_wanted: Callable[[], bool]) -> None:
         """Wait for a limited time, since the daemon reports a bundle that it cannot store."""
@@ -594,8 +601,8 @@ class Pool:
         async with self._lock.alone():
             names, removed = self._stored_names(), list[bool]()
             for uuid, guest in self._scan.guests.items():
-                stored, at_home = self.versions_of(uuid)
-                if guest.is_running or at_home:
+                stored, resident = self.versions_of(uuid)
+                if guest.is_running or resident:
                     continue
                 if stored and not stored.is_stub:
                     if stored.domain.name != guest.name or not stored.xml:
@@ -617,7 +624,7 @@ class Pool:
         return False
 
     async def restore(self, name: str, virsh: Virsh) -> Bundle:
-        """Make the guest at home here, if it is not yet, and return its bundle.
+        """Make the guest resident here, if it is not yet, and return its bundle.
 
         Call this only for a guest that is placed here, after `follow` has returned an order.
         Different guests can be restored side by side.
@@ -626,13 +633,13 @@ class Pool:
             known = notes_of(self._keeper).get(name, GuestProgress(name))
             bundle = self._usable(known)
             await self.in_thread(
-                partial(restore_state, self.files, bundle, only_missing=known.is_home)
+                partial(restore_state, self.files, bundle, only_missing=known.is_resident)
             )
-            if known.is_home:
+            if known.is_resident:
                 return bundle
             if bundle.xml not in ("", await self.in_thread(partial(self.files.definition, name))):
                 await virsh.define(bundle.xml)
-            note(self._keeper, name, is_home=True)
+            note(self._keeper, name, is_resident=True)
             self._wake.set()
             return bundle
 
@@ -643,7 +650,7 @@ class Pool:
         if not known.uuid:
             raise GuestError("it is not defined on this host; see virsh list --all")
         bundle = self._last_bundle(known)
-        if (bundle is None or bundle.is_stub) and known.is_home:
+        if (bundle is None or bundle.is_stub) and known.is_resident:
             raise GuestError("; ".join(self._keeper.progress.pool_problems) or "it has no bundle")
         if bundle is None:
             raise GuestError("its definition on the array is damaged; define it with virsh define")
@@ -652,7 +659,7 @@ class Pool:
             if bundle.sealed:
                 raise GuestError(f"the array has no key for its TPM and passwords; {cure}")
             raise GuestError(f"the array had no room for its definition; {cure}")
-        if not known.is_home and bundle.domain.name != known.name:
+        if not known.is_resident and bundle.domain.name != known.name:
             raise GuestError(_name_clash(bundle.domain.name))
         return bundle
 

@@ -1,4 +1,4 @@
-"""What this host's libvirt had of each guest when the guest was last at home here. All calls block.
+"""What this host's libvirt had of each guest when it was last resident here. All calls block.
 
 A receipt tells a leftover of an earlier run from a guest that somebody has defined or changed here
 since. No start depends on one: without it, a leftover stays, and an import is refused.
@@ -12,9 +12,9 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
 
-from mdcluster.failover.guests.bundles import Bundle
-from mdcluster.failover.guests.local import LocalGuest
-from mdcluster.failover.guests.packing import Packer
+from mdcluster.failover.guests.libvirt.local import LocalGuest
+from mdcluster.failover.guests.pool.bundles import Bundle
+from mdcluster.failover.guests.pool.packing import Packer
 from mdcluster.host.files import Sync, replace_file, sync_dir
 from mdcluster.metadata.guest_area import digest_of
 

@@ -18,13 +18,13 @@ from contextlib import contextmanager, suppress
 from typing import Final
 from xml.dom import minidom
 
-from mdcluster.failover.guests.domain import GuestError
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.obstacles import of_state, of_target, summary
-from mdcluster.failover.guests.processes import QemuWatch
-from mdcluster.failover.guests.safeguards import TICKET
-from mdcluster.failover.guests.sending import GuestMigration, MigrationResult, Place, uri_of
-from mdcluster.failover.guests.virsh import Virsh, VirshError, as_file, command
+from mdcluster.failover.guests.checks.safeguards import TICKET
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.processes import QemuWatch
+from mdcluster.failover.guests.libvirt.virsh import Virsh, VirshError, as_file, command
+from mdcluster.failover.guests.moves.obstacles import of_state, of_target, summary
+from mdcluster.failover.guests.moves.sending import GuestMigration, MigrationResult, Place, uri_of
 from mdcluster.failover.host.commands import Commands
 
 SETTLE_S: Final = 60.0

@@ -13,8 +13,8 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
 from mdcluster.core.model.failover import LayerKind
-from mdcluster.failover.guests.bundles import Bundle, decode, encode
-from mdcluster.failover.guests.domain import Domain, GuestError
+from mdcluster.failover.guests.libvirt.domain import Domain, GuestError
+from mdcluster.failover.guests.pool.bundles import Bundle, decode, encode
 from mdcluster.failover.model.records import Blocker, Spec
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from typing import Final
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
-from mdcluster.failover.guests.domain import Domain, Machine
-from mdcluster.failover.guests.virsh import Virsh, VirshError
+from mdcluster.failover.guests.libvirt.domain import Domain, Machine
+from mdcluster.failover.guests.libvirt.virsh import Virsh, VirshError
 
 _HOST_MODES: Final = ("host-passthrough", "maximum")
 _CURE: Final = "give it a named CPU model that both hosts have, and start it anew"

@@ -14,7 +14,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 from xml.etree import ElementTree
 
-from mdcluster.failover.guests.domain import GuestError, Machine
+from mdcluster.failover.guests.libvirt.domain import GuestError, Machine
 from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.host import linux_calls
 

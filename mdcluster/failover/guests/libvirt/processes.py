@@ -12,9 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.failover.guests import last_stop
-from mdcluster.failover.guests.departure import Departure
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt import last_stop
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.moves.departure import Departure
 from mdcluster.failover.host.cgroups import Cgroups
 from mdcluster.failover.host.host import Host
 from mdcluster.host.blockdev import read_attribute

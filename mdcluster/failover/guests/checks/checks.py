@@ -7,19 +7,19 @@ from shlex import quote
 from typing import Final
 from xml.etree import ElementTree
 
-from mdcluster.failover.guests.domain import (
+from mdcluster.failover.guests.checks.locations import Location, Locator
+from mdcluster.failover.guests.checks.needs import Need, Resource, needs_of
+from mdcluster.failover.guests.checks.resources import Resources
+from mdcluster.failover.guests.checks.safeguards import has_obstructive_hook
+from mdcluster.failover.guests.checks.validation import Validator
+from mdcluster.failover.guests.libvirt.domain import (
     DiskImage,
     Domain,
     GuestDisk,
     SourceKind,
 )
-from mdcluster.failover.guests.libvirt_files import VARIABLES_DIRECTORY, LibvirtFiles
-from mdcluster.failover.guests.locations import Location, Locator
-from mdcluster.failover.guests.needs import Need, Resource, needs_of
-from mdcluster.failover.guests.resources import Resources
-from mdcluster.failover.guests.safeguards import has_obstructive_hook
-from mdcluster.failover.guests.validation import Validator
-from mdcluster.failover.guests.virsh import Virsh, VirshError
+from mdcluster.failover.guests.libvirt.libvirt_files import VARIABLES_DIRECTORY, LibvirtFiles
+from mdcluster.failover.guests.libvirt.virsh import Virsh, VirshError
 from mdcluster.failover.model.records import Blocker, Hazard, Problem, Spec
 
 _DIRECT_CACHE_MODES: Final = ("none", "directsync")

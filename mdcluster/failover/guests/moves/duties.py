@@ -8,7 +8,7 @@ is true:
 * Unless the duty is `RECEIVE`, no guest is admitted, and each copy that was never resumed has been
   killed.
 * Each migration that this host has begun has ended, and the guest is either here or forgotten
-  (`handover.py`).
+  (`source.py`).
 * This host holds LVM's locks, unless it may change the volume groups (`parts/volumes.py`).
 """
 
@@ -16,13 +16,13 @@ import logging
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from mdcluster.core.model.failover import Duty
-from mdcluster.failover.guests import obstacles
 from mdcluster.failover.guests.bounds import side_by_side
-from mdcluster.failover.guests.domain import GuestError
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.libvirt.processes import GuestProcesses
+from mdcluster.failover.guests.libvirt.virsh import State, Virsh, VirshError
+from mdcluster.failover.guests.moves import obstacles
 from mdcluster.failover.guests.notes import WITH_QEMU, GuestKeeper, notes_of, save_duty
 from mdcluster.failover.guests.permits import GuestMark, Permits
-from mdcluster.failover.guests.processes import GuestProcesses
-from mdcluster.failover.guests.virsh import State, Virsh, VirshError
 from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host.host import Host
 from mdcluster.failover.model.guests import GuestObstacle
@@ -82,7 +82,9 @@ class Duties:
         for guest in (states.keys() & others) - self.arrivals(states):
             known = notes.get(guest, GuestProgress(guest))
             is_noted = (
-                known.is_home if self._processes.is_running(guest) else known.state not in WITH_QEMU
+                known.is_resident
+                if self._processes.is_running(guest)
+                else known.state not in WITH_QEMU
             )
             is_moving = assignment.is_moving(known.uuid or self._uuids.get(guest, ""))
             if states[guest].is_starting or (is_moving and not is_noted):
@@ -95,7 +97,7 @@ class Duties:
     def _host_errors(self, assignment: Assignment) -> Iterator[str | None]:
         yield self._volumes.error
         for known in self._keeper.progress.guests if assignment.duty is Duty.YIELD else ():
-            is_here = assignment.is_placed(known.uuid) or known.is_home
+            is_here = assignment.is_placed(known.uuid) or known.is_resident
             if is_here and (anchor := self._volumes.anchor(known.name)):
                 yield f"{known.name} must stay on the owner, because {anchor}"
 

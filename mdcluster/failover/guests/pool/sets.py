@@ -14,9 +14,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from mdcluster.failover.guests import bundles
-from mdcluster.failover.guests.bundles import Bundle, expanded
-from mdcluster.failover.guests.domain import XML_MAX_BYTES, GuestError
+from mdcluster.failover.guests.libvirt.domain import XML_MAX_BYTES, GuestError
+from mdcluster.failover.guests.pool import bundles
+from mdcluster.failover.guests.pool.bundles import Bundle, expanded
 from mdcluster.host.files import read_bounded, sync_dir
 
 ENCODED_MAX_BYTES: Final = 700_000

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
 
 _TAIL_BYTES: Final = 4096
 _EVENT: Final = re.compile(r"^[-+:. \d]+: (?:starting up|shutting down, reason=(\w+))", re.M)

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 from xml.etree import ElementTree
 
-from mdcluster.failover.guests.domain import Domain
-from mdcluster.failover.guests.virsh import Virsh, VirshError, as_file
+from mdcluster.failover.guests.libvirt.domain import Domain
+from mdcluster.failover.guests.libvirt.virsh import Virsh, VirshError, as_file
 
 VALID_S: Final = 3600.0
 """How long a verdict lasts. An upgrade of libvirt or QEMU ends it earlier."""

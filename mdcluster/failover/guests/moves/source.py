@@ -12,8 +12,17 @@ from functools import partial
 from typing import Final
 
 from mdcluster.core.model.failover import Duty
-from mdcluster.failover.guests import bounds, obstacles
+from mdcluster.failover.guests import bounds
 from mdcluster.failover.guests.bounds import side_by_side
+from mdcluster.failover.guests.libvirt.processes import GuestProcesses
+from mdcluster.failover.guests.libvirt.virsh import (
+    POWER_BUTTON_MS,
+    GuestCondition,
+    Virsh,
+    VirshError,
+)
+from mdcluster.failover.guests.moves import obstacles
+from mdcluster.failover.guests.moves.sending import GuestMigration, MigrationResult, Place
 from mdcluster.failover.guests.notes import (
     WITH_QEMU,
     GuestKeeper,
@@ -22,9 +31,6 @@ from mdcluster.failover.guests.notes import (
     notes_of,
     save_duty,
 )
-from mdcluster.failover.guests.processes import GuestProcesses
-from mdcluster.failover.guests.sending import GuestMigration, MigrationResult, Place
-from mdcluster.failover.guests.virsh import POWER_BUTTON_MS, GuestCondition, Virsh, VirshError
 from mdcluster.failover.guests.volumes import GuestVolumes
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import MIGRATIONS_MAX, Host
@@ -41,7 +47,7 @@ _LINK_DEADLINE_MS: Final = 2000
 _NAMED_MAX: Final = 2
 
 
-class Handover:
+class MoveSource:
     def __init__(
         self,
         host: Host,
@@ -84,11 +90,11 @@ class Handover:
         return is_current and assignment.refusals is not None and self._volumes.is_settled
 
     def ended(self, assignment: Assignment) -> list[str]:
-        """Return the moving guests that are still at home on this source, but have no process."""
+        """Return the moving guests that are still resident on this source, but have no process."""
         return [
             one.name
             for one in self._keeper.progress.guests
-            if assignment.peer and assignment.is_moving(one.uuid) and one.is_home
+            if assignment.peer and assignment.is_moving(one.uuid) and one.is_resident
             if one.state not in WITH_QEMU and not self._processes.pids([one.name])
         ]
 

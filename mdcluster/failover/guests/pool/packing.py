@@ -12,7 +12,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.failover.guests.bundles import (
+from mdcluster.failover.guests.libvirt.domain import Domain, GuestError
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.local import LocalGuest, version_of
+from mdcluster.failover.guests.pool.bundles import (
     FILE_MAX_BYTES,
     TPM_FILE,
     TPM_FILE_MAX_BYTES,
@@ -20,10 +23,7 @@ from mdcluster.failover.guests.bundles import (
     Bundle,
     expanded,
 )
-from mdcluster.failover.guests.domain import Domain, GuestError
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.local import LocalGuest, version_of
-from mdcluster.failover.guests.running_devices import carried_over, running_xml
+from mdcluster.failover.guests.pool.running_devices import carried_over, running_xml
 from mdcluster.host.files import Sync, read_bounded, replace_file, sync_dir
 
 READINGS_MAX: Final = 10

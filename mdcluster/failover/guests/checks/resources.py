@@ -6,11 +6,11 @@ import re
 from collections.abc import Iterator
 from typing import assert_never
 
-from mdcluster.failover.guests.domain import Domain, number_set
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.locations import Locator
-from mdcluster.failover.guests.needs import Need, Resource
-from mdcluster.failover.guests.processes import find_qemu
+from mdcluster.failover.guests.checks.locations import Locator
+from mdcluster.failover.guests.checks.needs import Need, Resource
+from mdcluster.failover.guests.libvirt.domain import Domain, number_set
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.processes import find_qemu
 from mdcluster.failover.model.records import Blocker, Hazard, Problem, Spec
 from mdcluster.host.blockdev import read_attribute
 

@@ -15,10 +15,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from mdcluster.failover.guests.bundles import Bundle, encode
-from mdcluster.failover.guests.domain import GuestError
+from mdcluster.failover.guests.libvirt.domain import GuestError
 from mdcluster.failover.guests.notes import GuestKeeper
-from mdcluster.failover.guests.sealing import (
+from mdcluster.failover.guests.pool.bundles import Bundle, encode
+from mdcluster.failover.guests.pool.sealing import (
     KEY_BYTES,
     NO_LIBRARY,
     NO_PLACE,

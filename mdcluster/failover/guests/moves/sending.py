@@ -18,10 +18,10 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from mdcluster.failover.guests import transport
-from mdcluster.failover.guests.processes import QemuWatch
-from mdcluster.failover.guests.transport import Transport
-from mdcluster.failover.guests.virsh import QUERY_S, State, Virsh, VirshError
+from mdcluster.failover.guests.libvirt.processes import QemuWatch
+from mdcluster.failover.guests.libvirt.virsh import QUERY_S, State, Virsh, VirshError
+from mdcluster.failover.guests.moves import transport
+from mdcluster.failover.guests.moves.transport import Transport
 from mdcluster.failover.host.commands import Commands, Dialogue, summarise
 
 log = logging.getLogger("mdcluster.daemon")

@@ -6,12 +6,14 @@ from functools import partial
 from typing import Final
 from xml.etree import ElementTree
 
-from mdcluster.failover.guests import bounds, checks, cpus, migratable
-from mdcluster.failover.guests.domain import Domain, GuestError, SourceKind
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.locations import Locator
-from mdcluster.failover.guests.sending import GuestJob, job_of, uri_of
-from mdcluster.failover.guests.virsh import State, Virsh, VirshError, command
+from mdcluster.failover.guests import bounds
+from mdcluster.failover.guests.checks import checks
+from mdcluster.failover.guests.checks.locations import Locator
+from mdcluster.failover.guests.libvirt.domain import Domain, GuestError, SourceKind
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.virsh import State, Virsh, VirshError, command
+from mdcluster.failover.guests.moves import cpus, migratable
+from mdcluster.failover.guests.moves.sending import GuestJob, job_of, uri_of
 from mdcluster.failover.host.commands import Commands
 from mdcluster.failover.host.host import MIGRATIONS_MAX, Host
 from mdcluster.failover.model.guests import GuestObstacle, MoveOutlook

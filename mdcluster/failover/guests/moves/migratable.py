@@ -10,9 +10,9 @@ from typing import Final
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
-from mdcluster.failover.guests.domain import Domain
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.virsh import command
+from mdcluster.failover.guests.libvirt.domain import Domain
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.virsh import command
 
 _FIXED: Final = {
     "devices/interface[@type='vdpa']": "a vDPA network card",

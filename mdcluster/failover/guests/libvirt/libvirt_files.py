@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from mdcluster.failover.guests.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
+from mdcluster.failover.guests.libvirt.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
 from mdcluster.host.files import read_bounded
 
 VARIABLES_DIRECTORY: Final = PurePosixPath("/var/lib/libvirt/qemu/nvram")

@@ -14,7 +14,7 @@ from xml.sax.saxutils import escape
 
 import msgpack  # type: ignore[import-untyped]
 
-from mdcluster.failover.guests.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
+from mdcluster.failover.guests.libvirt.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
 from mdcluster.metadata.guest_area import BLOB_BYTES_MAX
 
 FORMAT: Final = 2

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
-from mdcluster.failover.guests.domain import Domain
+from mdcluster.failover.guests.libvirt.domain import Domain
 
 
 class Resource(Enum):

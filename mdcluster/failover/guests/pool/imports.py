@@ -4,13 +4,13 @@ import shlex
 from collections.abc import Collection, Mapping
 
 from mdcluster.core.model.failover import GUESTS_MAX
-from mdcluster.failover.guests.checks import uses_arrays
-from mdcluster.failover.guests.domain import GuestError
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.local import LocalGuests
-from mdcluster.failover.guests.packing import Packer
-from mdcluster.failover.guests.receipts import Newer, Receipts
-from mdcluster.failover.guests.sealing import without_passwords
+from mdcluster.failover.guests.checks.checks import uses_arrays
+from mdcluster.failover.guests.libvirt.domain import GuestError
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.local import LocalGuests
+from mdcluster.failover.guests.pool.packing import Packer
+from mdcluster.failover.guests.pool.receipts import Newer, Receipts
+from mdcluster.failover.guests.pool.sealing import without_passwords
 from mdcluster.failover.model.records import Spec
 
 

@@ -4,9 +4,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from mdcluster.failover.guests.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.processes import find_qemu
+from mdcluster.failover.guests.libvirt.domain import XML_MAX_BYTES, Domain, GuestError, parse_domain
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.processes import find_qemu
 from mdcluster.host.files import read_bounded
 from mdcluster.metadata.guest_area import digest_of
 

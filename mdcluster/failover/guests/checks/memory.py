@@ -8,9 +8,9 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from mdcluster.failover.guests.domain import Domain
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.processes import find_qemu
+from mdcluster.failover.guests.libvirt.domain import Domain
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.processes import find_qemu
 from mdcluster.host.blockdev import read_attribute
 
 RESERVE_SHARE: Final = 0.1

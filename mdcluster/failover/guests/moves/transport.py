@@ -14,8 +14,8 @@ from contextlib import suppress
 from enum import Enum
 from typing import Final
 
-from mdcluster.failover.guests.libvirt_files import LibvirtFiles
-from mdcluster.failover.guests.virsh import QUERY_S
+from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
+from mdcluster.failover.guests.libvirt.virsh import QUERY_S
 from mdcluster.failover.host.commands import CommandOutcome
 from mdcluster.host.blockdev import read_attribute
 
