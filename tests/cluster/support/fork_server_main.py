@@ -119,30 +119,25 @@ def become(request, outputs):
 
 
 def run(option):
-    """Run the program, and have its exit skip the freeing of all objects, which takes long."""
+    if option == "-c":
+        exec(sys.argv[0], {"__name__": "__main__"})
+    else:
+        sys.modules.pop(sys.argv[0], None)
+        runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
 
-    def exit_at_once():
-        if isinstance(code, int):
-            with suppress(OSError, ValueError):  # Python's own flush reports this.
-                sys.stdout.flush()
-                sys.stderr.flush()
-                os._exit(code)
 
-    code = None
-    atexit.register(exit_at_once)
-    try:
-        if option == "-c":
-            exec(sys.argv[0], {"__name__": "__main__"})
-        else:
-            sys.modules.pop(sys.argv[0], None)
-            runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
-    except SystemExit as end:
-        code = end.code
-        raise
+def exit_at_once(codes):
+    """Skip the freeing of all objects, which takes longer than most commands."""
+    if codes and isinstance(codes[0], int):
+        with suppress(OSError, ValueError):  # Python's own flush reports this.
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(codes[0])
 
 
 def main():
     kind, owner = sys.argv[1:]
+    atexit.register(exit_at_once, codes := [])  # It must run after those of the preloaded modules.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     listener = socket.socket(fileno=os.dup(0))
@@ -162,7 +157,11 @@ def main():
     become(request, outputs)
     if kind == "daemon" and "--name" in sys.argv:
         delays.install(sys.argv[sys.argv.index("--name") + 1])
-    run(request["option"])
+    try:
+        run(request["option"])
+    except SystemExit as end:
+        codes.append(end.code)
+        raise
 
 
 if __name__ == "__main__":
