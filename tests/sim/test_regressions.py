@@ -9,12 +9,12 @@ from mdcluster.core.model.changes import FailMember, ReleaseArray, RemoveMember,
 from mdcluster.core.quorum.election import Election
 from tests.sim.assembling import Assembler
 from tests.sim.catching import assert_caught
-from tests.sim.checkers import Checkers
 from tests.sim.disks import EVERY_HOST
 from tests.sim.faults import SECOND_US
 from tests.sim.lost_bits import LostBits
 from tests.sim.mdmodel import MdArray, Sync
 from tests.sim.network import NetworkQuality
+from tests.sim.pinned_reads import PinnedReads
 from tests.sim.planted import PlantedBug
 from tests.sim.run import config_for_seed, config_without_hold
 from tests.sim.run import run_one as run_as_make_sim
@@ -192,7 +192,7 @@ def fail_early_only_with_faulty_member(self, state, others, fail_early=Replica._
 
 
 def faulty_on_a_live_host(self, reader, member):
-    arrays = (x for host in self.world.hosts if host.md_up for x in host.md.arrays.values())
+    arrays = (x for host in self._world.hosts if host.md_up for x in host.md.arrays.values())
     return any(one.faulty for array in arrays for one in array.members if one.disk is member.disk)
 
 
@@ -262,7 +262,7 @@ REVERTED = {
         "of plain md",
     ),
     "failover_is_forgotten_with_its_hosts": PlantedBug(
-        ((Checkers, "_failed_elsewhere", faulty_on_a_live_host),),
+        ((PinnedReads, "_failed_elsewhere", faulty_on_a_live_host),),
         config_factory(isolated_reader),
         "(7)",
     ),
