@@ -20,7 +20,22 @@ pytest.register_assert_rewrite(
 
 
 FOLDER = Path(__file__).parent
-LONG_MODULES = ("test_upgrade", "test_transcript", "test_guest_upgrade", "test_failover")
+QUICK = frozenset((FOLDER / "quick.txt").read_text().splitlines())
+"""The sample that `make test` runs, with the longest tests first. All others are `extended`."""
+LONG_MODULES = (
+    "test_transcript",
+    "test_upgrade",
+    "test_guest_upgrade",
+    "test_quick_start",
+    "test_failover",
+    "test_guests",
+    "test_guest_migration",
+    "test_guest_places",
+    "test_two_nodes",
+    "test_what_if",
+    "test_fork",
+    "test_unfinished_checks",
+)
 """These start first, in this order, so that the run does not end with a wait for one of them."""
 
 
@@ -32,8 +47,10 @@ def pytest_configure():
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
-    """Under `--dist loadgroup`, keep the tests that share a module's fixture on one worker."""
     for item in (item for item in items if item.path.parent == FOLDER):
+        if QUICK.isdisjoint((item.nodeid, item.nodeid.partition("[")[0])):
+            item.add_marker(pytest.mark.extended)
+        # Under `--dist loadgroup`, the tests that share a module's fixture stay on one worker.
         fixtures = item._fixtureinfo.name2fixturedefs.values()
         if any(fixture[-1].scope == "module" for fixture in fixtures):
             item.add_marker(pytest.mark.xdist_group(item.path.stem))

@@ -79,7 +79,6 @@ async def test_rejoin_after_a_node_was_stopped_throughout_a_replacement(cluster,
     assert_returns_by_bitmap(cluster, admin, "--rejoin snap", absent, spare)
 
 
-@pytest.mark.extended
 async def test_rejoin_after_a_node_started_again_during_a_replacement(cluster, capsys):
     """A new writer's first commit restarts the stopped node, with the replacement attached."""
     admin, old, absent, spare = split_with_spare(cluster, capsys)
@@ -102,7 +101,6 @@ async def test_rejoin_after_a_node_started_again_during_a_replacement(cluster, c
     assert_returns_by_bitmap(cluster, admin, "--rejoin snap", absent, spare)
 
 
-@pytest.mark.extended
 async def test_re_add_after_a_spare_became_the_only_member(cluster, capsys):
     admin = SplitAdmin(cluster, capsys, legs=3, voters=3)
     (old, other, absent), spare = admin.images, cluster.image("spare", 24)

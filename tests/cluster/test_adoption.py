@@ -27,7 +27,6 @@ from tests.plain_images import PlainArray, plain_array
 
 pytestmark = pytest.mark.cluster
 
-EXTENDED = pytest.mark.extended
 NAMES = ("a", "b", "c")
 INITIAL_DATA = bytes(range(256)) * 4096
 """The 1 MiB of data that the plain array holds before its adoption."""
@@ -142,7 +141,6 @@ def test_a_new_cluster_adopts_an_array_that_the_old_one_released(tmp_path: Path)
         verify_everywhere(cluster.sockets("data"), load.blocks)
 
 
-@pytest.mark.extended
 def test_the_writer_dies_during_adopt_and_release(tmp_path: Path) -> None:
     """The writer is killed just before a superblock write, and its successor finishes the job."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -200,7 +198,7 @@ def commit_after_overwrite(cluster, words, contents):
     return other
 
 
-@pytest.mark.parametrize("use", ["data", pytest.param("another claim", marks=EXTENDED)])
+@pytest.mark.parametrize("use", ["data", "another claim"])
 def test_a_late_add_writes_nothing_to_a_disk_that_is_in_other_use(tmp_path, use):
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.start_all()
@@ -223,7 +221,6 @@ def test_a_late_add_writes_nothing_to_a_disk_that_is_in_other_use(tmp_path, use)
         assert sha256(new.read_bytes()).digest() == sha256(theirs).digest()
 
 
-@EXTENDED
 def test_an_established_array_restarts_on_its_overwritten_last_copy(tmp_path):
     """The look for nonces must spare it, or --why would advise to forget the only copy."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -248,7 +245,7 @@ def test_an_established_array_restarts_on_its_overwritten_last_copy(tmp_path):
     ("verb", "lost_count"),
     [
         ("--adopt", 2),
-        *(pytest.param(*x, marks=EXTENDED) for x in [("--adopt", 1), ("--create", 2)]),
+        *(*x for x in [("--adopt", 1), ("--create", 2)]),
     ],
 )
 def test_a_late_commit_starts_no_disk_that_has_lost_its_nonce(tmp_path, verb, lost_count):

@@ -76,7 +76,6 @@ def test_scheduled_checks_and_health(cluster, capsys):
     run(third, "--cluster", "--test", code=2)
 
 
-@pytest.mark.extended
 async def test_resource_agent(cluster, monkeypatch):
     with tempfile.TemporaryDirectory() as root:
         os.chmod(root, 0o755)  # ocf-tester also runs the agent as the user nobody.

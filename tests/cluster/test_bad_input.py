@@ -251,7 +251,6 @@ def truncate_to_half(image: Path) -> None:
 
 
 @pytest.mark.parametrize("vanish", [truncate_to_half, Path.unlink], ids=["cut", "removed"])
-@pytest.mark.extended
 def test_a_member_that_vanishes_is_failed_and_its_content_never_made_up(
     mirror_cluster: Cluster, vanish: Callable[[Path], None]
 ) -> None:
@@ -271,7 +270,6 @@ def test_a_member_that_vanishes_is_failed_and_its_content_never_made_up(
     assert "last" in last.message
 
 
-@pytest.mark.extended
 def test_a_missing_member_is_named_and_a_degraded_start_needs_run(
     mirror_cluster: Cluster,
 ) -> None:
@@ -444,7 +442,6 @@ def test_the_cluster_works_on_after_its_clocks_jump(tmp_path: Path) -> None:
 # --- no quorum -----------------------------------------------------------------------------------
 
 
-@pytest.mark.extended
 def test_commands_to_a_node_without_quorum_are_refused(mirror_cluster: Cluster) -> None:
     survivor = mirror_cluster.writer()
     free = [mirror_cluster.image(f"f{leg}", MIB) for leg in range(2)]

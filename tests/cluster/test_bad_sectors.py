@@ -20,7 +20,6 @@ def assert_only_the_first_page_fails(cluster, mib):
         assert pattern_io(cluster, f"read -P 7 {mib * 1024 + 4}k 1020k", daemon.name)
 
 
-@pytest.mark.extended
 def test_a_recovery_passes_a_bad_sector_of_the_last_copy(admin):
     cluster, legs = admin.cluster, admin.legs
     admin.create()
@@ -64,7 +63,6 @@ def test_a_recovery_passes_a_bad_sector_of_the_last_copy(admin):
     admin.until_all_show("healthy")
 
 
-@pytest.mark.extended
 def test_bad_sectors_on_each_half_cost_no_member(admin):
     cluster, legs = admin.cluster, admin.legs
     admin.create()
@@ -84,7 +82,6 @@ def test_bad_sectors_on_each_half_cost_no_member(admin):
     admin.until_all_show("healthy")
 
 
-@pytest.mark.extended
 def test_a_full_pool_fails_only_the_writes_that_need_space(admin):
     admin.create()
     for leg in admin.legs[:2]:
@@ -101,7 +98,6 @@ def test_a_full_pool_fails_only_the_writes_that_need_space(admin):
     admin.verify(*"abc")
 
 
-@pytest.mark.extended
 def test_enlarged_disks_are_used_beyond_the_reach_of_the_bitmap(admin):
     cluster = admin.cluster
     admin.create("--bitmap-chunk=4K")

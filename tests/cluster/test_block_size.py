@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.support.mixed_releases import CURRENT_PYTHON, MixedCluster, ReleaseDaemon
 from tests.cluster.support.traced import TracedDaemon
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 SECTORS_BY_NAME = """
 import os

@@ -110,7 +110,6 @@ def test_both_changes_of_a_request_or_none(tmp_path: Path) -> None:
             assert (array.raid_disks, len(array.members)) == (3, 3)
 
 
-@pytest.mark.extended
 def test_a_request_whose_last_change_is_refused_changes_nothing(tmp_path: Path) -> None:
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         images = start_with_array(cluster)

@@ -95,7 +95,7 @@ MORE_CASES = [pytest.param(case, marks=pytest.mark.soak) for case in CASES[:-1]]
     "case",
     [
         *MORE_CASES,
-        pytest.param(CASES[-1], marks=pytest.mark.extended),
+        CASES[-1],
     ],
     ids=str,
 )
@@ -151,7 +151,6 @@ def test_nothing_is_served_while_only_the_stale_member_is_there(tmp_path: Path) 
         verify_everywhere(cluster.sockets("r"), story.blocks)
 
 
-@pytest.mark.extended
 def test_an_old_copy_of_a_member_is_refused(tmp_path: Path) -> None:
     """A disk is restored from a snapshot, while the committed state still lists it as in sync."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:

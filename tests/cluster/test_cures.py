@@ -9,12 +9,10 @@ from tests.cluster.support.images import superblock
 pytestmark = pytest.mark.cluster
 
 
-IN_MAKE_TEST = {
+IN_CI = {
     cure_cases.nodes_are_cut_off_or_down,
     cure_cases.a_node_is_silent,
     cure_cases.the_last_copy_is_bad,
-}
-IN_CI = {
     cure_cases.files_differ,
     cure_cases.a_daemon_does_not_start,
     cure_cases.a_change_waits,
@@ -23,8 +21,7 @@ IN_CI = {
     cure_cases.a_release_waits_and_only_disks_are_left,
     cure_cases.a_sync_does_not_advance,
 }
-MARKS = dict.fromkeys(IN_MAKE_TEST, ()) | dict.fromkeys(IN_CI, pytest.mark.extended)
-MARKED_CASES = [pytest.param(case, marks=MARKS.get(case, pytest.mark.soak)) for case in CASES]
+MARKED_CASES = [pytest.param(x, marks=() if x in IN_CI else pytest.mark.soak) for x in CASES]
 
 
 @pytest.mark.parametrize("case", MARKED_CASES, ids=lambda case: case.__name__)

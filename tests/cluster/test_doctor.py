@@ -68,7 +68,6 @@ def doctor(daemon):
     return done.returncode, "\n".join(found)
 
 
-@pytest.mark.extended
 def test_the_doctor_reads_the_daemons_and_a_reload_cures_fencing(cluster):
     a, b = cluster["a"], cluster["b"]
     cluster.until(lambda: doctor(a) == (0, ""), "a healthy cluster has no findings")
@@ -177,7 +176,6 @@ def test_a_drill_fences_the_writer_and_loses_nothing(cluster):
     verify_everywhere(cluster.sockets("r", [other.name, third.name]), blocks)
 
 
-@pytest.mark.extended
 def test_one_command_limits_the_speed_on_all_voters(cluster):
     assert run_mdcadm(cluster["a"], "--sync-speed=16K").returncode == 0
     cluster.change_member(Verb.FAIL, "r", str(cluster.images / "m1"))

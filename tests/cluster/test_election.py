@@ -157,7 +157,6 @@ def test_check_gives_a_verdict_and_starts_nothing(tmp_path: Path) -> None:
         assert version.stdout.startswith("mdclusterd 0.")
 
 
-@pytest.mark.extended
 def test_a_full_state_directory_costs_the_vote_and_is_reported(tmp_path: Path) -> None:
     """A node that cannot persist its vote is not elected, says why, and leaves no torn record."""
     with Cluster(tmp_path, nodes=1) as cluster:
@@ -174,7 +173,6 @@ def test_a_full_state_directory_costs_the_vote_and_is_reported(tmp_path: Path) -
         assert not any("cut off" in line.get("text", "") for line in daemon.log_lines)
 
 
-@pytest.mark.extended
 def test_a_first_start_without_room_for_a_journal_costs_nothing(tmp_path: Path) -> None:
     """The failed start stores a node identity but no vote, so the next start can succeed."""
     with Cluster(tmp_path, nodes=1) as cluster:
@@ -186,7 +184,6 @@ def test_a_first_start_without_room_for_a_journal_costs_nothing(tmp_path: Path) 
         assert cluster.writer() is daemon
 
 
-@pytest.mark.extended
 def test_a_state_directory_that_has_room_again_is_used_again(tmp_path: Path) -> None:
     with Cluster(tmp_path, nodes=1) as cluster:
         daemon = cluster["a"]
@@ -233,7 +230,6 @@ def test_a_changed_file_is_read_on_request_and_a_bad_one_is_not_used(tmp_path: P
         cluster.writer()
 
 
-@pytest.mark.extended
 def test_a_reload_changes_the_speed_of_a_running_resync(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

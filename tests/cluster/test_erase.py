@@ -53,7 +53,6 @@ def test_only_devices_outside_an_array_are_erased(
     assert words in said(follower, ERASE, str(gone[0]))[2]
 
 
-@pytest.mark.extended
 def test_erasing_the_last_copy_removes_a_stopped_array(
     cluster: TracedCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -8,7 +8,7 @@ import pytest
 from mdcluster.control.verbs import NoArgs, ReloadArgs, Verb
 from tests.cluster.support.guests import Hypervisors
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ import pytest
 from tests.cluster.support.harness import TIMEOUT_S
 from tests.cluster.support.user_shell import UserShell
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 DOCS = Path(__file__).parents[2] / "docs"
 REPORTS = ("mdcadm --detail", "mdcadm --cluster", "mdcadm --mdstat")

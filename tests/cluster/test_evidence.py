@@ -16,7 +16,6 @@ from tests.walk.copies.health import check_health, exit_codes
 from tests.walk.settle import has_leases
 
 pytestmark = pytest.mark.cluster
-extended = pytest.mark.extended
 
 
 def until_all_exit_with(rig, codes):
@@ -25,7 +24,6 @@ def until_all_exit_with(rig, codes):
     )
 
 
-@extended
 def test_a_last_copy_is_unplugged_and_returns_under_another_name(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d1)
@@ -90,7 +88,6 @@ def test_a_slow_path_is_told_from_a_slow_disk(mirror):
     assert len(mirror.intact()) == 2
 
 
-@extended
 def test_a_silent_node_stops_a_shutdown_until_every_node_shows_it_as_fenced(mirror):
     rig = mirror.rig
     hung = next(node for node in "abc" if node != rig.writer())
@@ -139,7 +136,6 @@ def test_a_single_member_gets_its_mirror_by_the_printed_cure(mirror):
     assert len(mirror.intact()) == 2
 
 
-@extended
 def test_every_verb_has_done_its_work_when_it_returns(mirror):
     """`Rig.run` checks the result on every node after each command."""
     rig, (d0, d1, d2, d3, _) = mirror.rig, mirror.rig.disks

@@ -70,7 +70,6 @@ def test_failover_and_resync_away_from_the_writer(tmp_path):
         assert_has_writes(images[1], blocks)
 
 
-@pytest.mark.extended
 def test_a_spectator_has_no_device(tmp_path):
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
         cluster.clusterips.write_text(
@@ -86,7 +85,6 @@ def test_a_spectator_has_no_device(tmp_path):
         assert serving(cluster) == ""
 
 
-@pytest.mark.extended
 def test_without_an_owner_it_recovers_and_is_checked(tmp_path):
     with TracedCluster(tmp_path, settings=VERY_SLOW) as cluster:
         cluster.start_all()

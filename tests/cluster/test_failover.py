@@ -184,7 +184,6 @@ def test_a_failed_move_goes_back_and_a_suspended_outage_is_reported(tmp_path):
         assert cluster.running() == "b"
 
 
-@pytest.mark.extended
 def test_services_that_are_paused_or_unwatched_are_not_healthy(tmp_path):
     def is_reported(text):
         status = cluster["c"].status()
@@ -221,7 +220,6 @@ class MixedFailover(Failover):
         return ReleaseDaemon(name, plain.base, plain.clusterips, port)
 
 
-@pytest.mark.extended
 def test_a_failover_of_the_last_release_moves_throughout_an_upgrade(tmp_path):
     def upgrade(node, owner):
         assert cluster[node].stop() == 0

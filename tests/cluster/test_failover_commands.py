@@ -24,7 +24,6 @@ def admin(tmp_path, capsys):
         yield made
 
 
-@pytest.mark.extended
 def test_daily_work(admin):
     def checked(schema, *words):
         schemas.check(schema, document := json.loads(admin("b", "--quiet", "--json", *words)))
@@ -89,7 +88,6 @@ def test_a_failover_that_keeps_failing_is_resumed(admin):
     admin.until_all_show("healthy")
 
 
-@pytest.mark.extended
 def test_a_new_failover_offers_the_reboot_and_warns_without_fencing(tmp_path, capsys, monkeypatch):
     with TracedCluster(tmp_path, 2, settings="[fence]\norder = []\n") as cluster:
         (admin := Admin(cluster, capsys)).create("--exclusive")

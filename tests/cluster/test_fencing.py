@@ -63,7 +63,6 @@ def test_a_frozen_node_is_switched_off(cluster: TracedCluster, agent: Path) -> N
     cluster.until_running("r", "abc")
 
 
-@pytest.mark.extended
 def test_a_node_that_answers_while_it_is_switched_off(cluster: TracedCluster, agent: Path) -> None:
     """A node that resumes while the agent is running gets no I/O lease, and is still fenced."""
     slow, log = agent.with_name("fence_process.slow"), agent.with_name("fence_process.log")
@@ -89,7 +88,6 @@ def test_a_node_that_answers_while_it_is_switched_off(cluster: TracedCluster, ag
     assert "fence_process is switching it off" in history and "exit code 0" in history
 
 
-@pytest.mark.extended
 def test_test_fencing_requires_every_node_to_be_on(cluster: TracedCluster, tmp_path: Path) -> None:
     nodes = "".join(f"nodes.{x}.status_file = '{tmp_path}/{x}.power'\n" for x in "ab")
     config = tmp_path / "dummy.toml"
@@ -109,7 +107,6 @@ def why(daemon: Daemon) -> str:
         return str(client.query(Verb.WHY, NoArgs(), WhyData))
 
 
-@pytest.mark.extended
 def test_a_failing_agent_is_reported_and_retried(cluster: TracedCluster, agent: Path) -> None:
     broken = agent.with_name("fence_process.broken")
     broken.touch()

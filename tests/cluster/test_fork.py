@@ -11,7 +11,7 @@ from tests.cluster.support.harness import TIMEOUT_S
 from tests.cluster.support.traced import TracedCluster
 from tests.unit.tools.schemas import check
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 MIB = 1 << 20
 POLICY = "[policy]\ndegraded_wait_ms = 1000\n"

@@ -43,7 +43,7 @@ LATE_MS = 100
     ("settings", "rounds"),
     [
         pytest.param(FULL_SPEED, 1, id="full speed"),
-        pytest.param(PACED, 2, id="paced", marks=pytest.mark.extended),
+        pytest.param(PACED, 2, id="paced"),
         pytest.param(FULL_SPEED, 4, id="full speed, long", marks=pytest.mark.soak),
         pytest.param(PACED, 4, id="paced, long", marks=pytest.mark.soak),
     ],

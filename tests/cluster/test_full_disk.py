@@ -20,7 +20,6 @@ def fill(path):
     assert raised.value.errno == errno.ENOSPC
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts take root")
 def test_changes_and_writes_go_on(tmp_path, monkeypatch):
     command = TracedDaemon.command

@@ -13,7 +13,6 @@ from tests.walk.copies import checks
 from tests.walk.copies.disks import BLOCKS, FOREIGN_WRITES, SIZE_BYTES
 
 pytestmark = pytest.mark.cluster
-extended = pytest.mark.extended
 LAST = BLOCKS - 1
 
 
@@ -23,7 +22,6 @@ FOREIGN_WRITE_CASES = [
 ]
 
 
-@extended
 def test_a_member_that_is_overwritten_inside_a_window_is_not_copied(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     (rig.nodes[rig.writer()].base / "zero-d0").touch()
@@ -43,7 +41,6 @@ def test_an_overwritten_member_is_failed_and_never_copied(mirror, how):
     assert mirror.rig.detail().health is Health.DEGRADED
 
 
-@extended
 def test_no_node_reads_a_member_that_the_writer_shows_as_failed(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     # The writer updates the superblocks between the commit and the nodes' apply.
@@ -70,7 +67,6 @@ def test_the_writers_detail_names_a_node_that_does_not_apply_a_failure(mirror):
     rig.until("the command ends", lambda: not command.is_alive())
 
 
-@extended
 def test_an_overwritten_member_is_added_again_only_after_its_removal(mirror):
     d0, d1, *_ = mirror.rig.disks
     device = str(d0.superblock.device_uuid)
@@ -85,7 +81,6 @@ def test_an_overwritten_member_is_added_again_only_after_its_removal(mirror):
     mirror.settle()
 
 
-@extended
 def test_an_overwritten_last_copy_is_reported_until_it_is_accepted(mirror):
     d0, d1, *_ = mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d1)
@@ -99,7 +94,6 @@ def test_an_overwritten_last_copy_is_reported_until_it_is_accepted(mirror):
     d0.damaged = False
 
 
-@extended
 def test_giving_up_a_visible_last_copy_spares_the_older_one(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d1)
@@ -111,7 +105,6 @@ def test_giving_up_a_visible_last_copy_spares_the_older_one(mirror):
     assert mirror.members(MemberStateName.IN_SYNC) == [d1]
 
 
-@extended
 @pytest.mark.parametrize("how", ["partitioned", "overwritten behind the superblock"])
 def test_a_forced_start_recovers_an_overwritten_member(mirror, how):
     d0, d1, *_ = mirror.rig.disks
@@ -125,7 +118,6 @@ def test_a_forced_start_recovers_an_overwritten_member(mirror, how):
     assert d0.blocks() == d1.blocks() and mirror.members(MemberStateName.IN_SYNC) == [d0, d1]
 
 
-@extended
 @pytest.mark.parametrize("verb", [Verb.READD, Verb.ADD])
 def test_a_returning_members_only_copy_is_saved(mirror, verb):
     d0, d1, *_ = mirror.rig.disks
@@ -140,7 +132,6 @@ def test_a_returning_members_only_copy_is_saved(mirror, verb):
     assert [name.split(".")[0] for name in mirror.model.holders()[4]] == ["r"]
 
 
-@extended
 def test_zeroing_the_wrong_disk_is_reported_and_can_be_undone(mirror):
     d0, d1, *_ = mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d0)
@@ -153,7 +144,6 @@ def test_zeroing_the_wrong_disk_is_reported_and_can_be_undone(mirror):
     assert d0.blocks() == d1.blocks()
 
 
-@extended
 def test_restored_state_directories_do_not_overwrite_the_newer_member(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
     daemons = [rig.nodes[name] for name in rig.nodes.awake]
@@ -176,7 +166,6 @@ def test_restored_state_directories_do_not_overwrite_the_newer_member(mirror):
     assert d1.path.read_bytes() == newer
 
 
-@extended
 def test_create_with_a_blank_mirror_invents_no_sector(mirror):
     d0, d1, d2, *_ = mirror.rig.disks
     mirror.must_succeed(Verb.FAIL, d1)
@@ -187,7 +176,6 @@ def test_create_with_a_blank_mirror_invents_no_sector(mirror):
     assert mirror.unreadable_blocks() == [7]
 
 
-@extended
 def test_a_lost_sector_outlasts_create_shrink_and_growth(mirror):
     d0, _, d2, d3, _ = mirror.rig.disks
     mirror.lose_block(LAST)
@@ -202,7 +190,6 @@ def test_a_lost_sector_outlasts_create_shrink_and_growth(mirror):
     mirror.rig.until("the read fails", lambda: mirror.rig.read("a", [LAST]) == [(LAST, None)])
 
 
-@extended
 def test_a_forced_release_names_the_lost_sectors(mirror):
     d0, _, d2, *_ = mirror.rig.disks
     mirror.lose_block(0)
@@ -211,7 +198,6 @@ def test_a_forced_release_names_the_lost_sectors(mirror):
     mirror.rewrite([0], may_be_filler=True)
 
 
-@extended
 def test_data_that_looks_like_filler_stays_readable(mirror):
     mirror.rig.write("a", [3], like_filler=True)
     mirror.make_unreadable(mirror.rig.disks[0], 4)
@@ -234,7 +220,6 @@ def test_a_recovery_ends_once_the_listed_sectors_are_overwritten(mirror):
     mirror.rig.until("the rest is listed", lambda: len(mirror.unreadable_blocks()) == 2)
 
 
-@extended
 @exclusive
 def test_a_failure_reaches_the_survivor_that_the_writer_cannot_reach(mirror):
     rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
@@ -260,7 +245,6 @@ def test_a_spare_recovers_once_the_owner_reaches_the_last_copy_again(mirror):
     mirror.settle()
 
 
-@extended
 @exclusive
 @pytest.mark.parametrize(
     "write", [2, pytest.param(4, marks=pytest.mark.soak), pytest.param(6, marks=pytest.mark.soak)]
@@ -271,7 +255,6 @@ def test_a_stalled_writer_does_not_wipe_a_new_member_late(mirror, write):
     mirror.settle()
 
 
-@extended
 @exclusive
 def test_a_release_waits_for_a_stalled_writer(mirror):
     assert mirror.transfer()

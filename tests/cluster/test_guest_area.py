@@ -14,7 +14,7 @@ from tests.cluster.support.failovers import Failover
 from tests.cluster.support.harness import Daemon
 from tests.timings import TIMEOUT_S
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 ONE, TWO = (str(UUID(int=number)) for number in (1, 2))
 

@@ -17,7 +17,7 @@ from tests.cluster.support.guests import DISKS, Hypervisors, kill_agent, stored
 from tests.support import mock_libvirt
 from tests.support.mock_libvirt import guest_uuid, guest_xml
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from tests.cluster.support.commands import mdcadm
 from tests.cluster.support.guests import DISKS, Hypervisors, kill_agent, stored
 from tests.support.mock_libvirt import guest_xml
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from tests.cluster.support.commands import assert_succeeded, mdcadm
 from tests.cluster.support.guests import Hypervisors
 from tests.support.guest_areas import overwrite
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from tests.cluster.support.harness import Cluster
 from tests.cluster.support.mixed_releases import CURRENT_PYTHON, ReleaseDaemon
 from tests.support.mock_libvirt import guest_xml
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 RELEASE_WITH_SETS = "f248598c"
 

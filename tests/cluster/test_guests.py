@@ -58,7 +58,6 @@ def test_a_survivor_starts_the_guests_as_they_were_and_leaves_one_off(cluster):
     cluster.until(lambda: "does not run it on this host" in refused(), "the hook refuses")
 
 
-@pytest.mark.extended
 def test_a_shutdown_of_the_host_and_a_stop_lose_nothing_and_leave_no_guest_off(cluster):
     a, b, _ = cluster.libvirt.values()
     cluster.protect("web", "db")
@@ -79,7 +78,6 @@ def test_a_shutdown_of_the_host_and_a_stop_lose_nothing_and_leave_no_guest_off(c
     assert cluster.libvirt[owner].state("web") == ("newer", "newer")
 
 
-@pytest.mark.extended
 def test_a_guest_is_restarted_or_reported_while_the_others_stay(cluster):
     a = cluster.libvirt["a"]
     cluster.protect("web", "db")
@@ -111,7 +109,6 @@ def test_a_guest_is_restarted_or_reported_while_the_others_stay(cluster):
     assert (cluster.group().epoch, a.pid("db")) == (epoch, other)
 
 
-@pytest.mark.extended
 def test_an_owner_without_a_lease_freezes_its_guests_although_libvirtd_hangs(cluster):
     a = cluster.libvirt["a"]
     cluster.protect("web")
@@ -123,7 +120,6 @@ def test_an_owner_without_a_lease_freezes_its_guests_although_libvirtd_hangs(clu
     cluster.until_write_on("b", "web")
 
 
-@pytest.mark.extended
 def test_a_host_that_was_down_starts_the_guests_as_they_last_ran(cluster):
     a, b, _ = cluster.libvirt.values()
     b.define(guest_xml("web", "/dev/md/r7"))  # This definition is an old one.
@@ -278,7 +274,6 @@ def test_a_host_that_is_no_candidate_needs_no_libvirt(cluster):
     assert not (c.root / "called").exists()
 
 
-@pytest.mark.extended
 def test_a_report_has_no_definition_and_no_uefi_variables_or_tpm_state(cluster, tmp_path):
     a, secrets = cluster.libvirt["a"], ("an enrolled key", "a sealed key", "a console's password")
     a.write(a.variables("web"), secrets[0])
@@ -296,7 +291,6 @@ def test_a_report_has_no_definition_and_no_uefi_variables_or_tpm_state(cluster, 
     assert [(name, form) for name, text in files.items() for form in secrets if form in text] == []
 
 
-@pytest.mark.extended
 def test_no_definition_travels_without_keys(tmp_path):
     with Hypervisors(tmp_path, has_keys=False) as cluster:
         cluster.start_all()

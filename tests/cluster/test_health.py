@@ -41,7 +41,6 @@ def test_after_a_power_cut(admin):
     admin.until_all_show("healthy")
 
 
-@pytest.mark.extended
 def test_lost_redundancy_of_running_and_stopped_arrays(admin):
     admin.create()
     for cure, damage in enumerate([("--fail",), ("--fail", admin.legs[1], "--remove")]):

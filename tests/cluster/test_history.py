@@ -82,7 +82,6 @@ def test_every_node_shows_the_same_history_even_after_a_restart(
         assert sum(f"(requested by {ME})" in line and "faulty" in line for line in lines) == 1
 
 
-@pytest.mark.extended
 def test_plans_and_history_have_values_outcomes_and_only_names(
     tmp_path: Path, capsys: Capture
 ) -> None:

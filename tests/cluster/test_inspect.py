@@ -16,7 +16,6 @@ NAMES = ("a", "b", "c")
 ROUNDS = 5
 
 
-@pytest.mark.extended
 def test_live_members_are_sound(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Inspect the members during a resync, under writes, after a failure, and after a stop."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:

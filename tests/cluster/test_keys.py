@@ -70,7 +70,6 @@ def connect_idle_and_garbage(cluster, daemon):
     assert daemon.log_text.count("refused (") <= logged + 6
 
 
-@pytest.mark.extended
 def test_switch_on_rotate_and_revoke_under_writers(tmp_path, capsys):
     with TracedCluster(tmp_path) as cluster:
         cluster.start_all()
@@ -169,7 +168,6 @@ def test_each_refusal_is_explained_on_both_sides(tmp_path, capsys):
         assert not [line for line in a.log_lines if line["event"] == "node_up"]
 
 
-@pytest.mark.extended
 def test_array_names_are_on_the_wire_only_without_keys(tmp_path):
     seen = bytearray()
     with ExitStack() as owned, TracedCluster(tmp_path, 2) as cluster:

@@ -4,7 +4,7 @@ import pytest
 
 from tests.walk.copies.rules import damage
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 
 def test_the_only_good_copy_survives_a_repair_and_a_failing_save(mirror):

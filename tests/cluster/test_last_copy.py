@@ -55,7 +55,6 @@ def delays_fail(daemon):
     return any(line["what"] == "fail" for line in daemon.trace())
 
 
-@pytest.mark.extended
 def test_a_torn_write_is_resynced_however_often_the_array_is_stopped(tmp_path):
     with TracedCluster(tmp_path, 1, settings=FULL_SPEED) as cluster:
         cluster.start_all()

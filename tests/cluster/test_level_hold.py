@@ -60,7 +60,6 @@ def test_one_node_holds_the_level_until_it_restarts_without_the_setting(tmp_path
         assert cluster.levels() == {NEXT_LEVEL}
 
 
-@pytest.mark.extended
 def test_a_level_below_the_floor_is_no_longer_held(tmp_path):
     level = FLOOR_FEATURE_LEVEL - 1
     with MixedCluster(tmp_path) as cluster:

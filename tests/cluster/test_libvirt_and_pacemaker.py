@@ -92,7 +92,6 @@ def agent(cluster, monkeypatch):
     return run
 
 
-@pytest.mark.extended
 def test_starts_migrations_and_stops(cluster, hook, agent):
     def libvirt(node, operation):
         return exit_code(hook(node, operation)), serving(cluster)
@@ -118,7 +117,6 @@ def test_starts_migrations_and_stops(cluster, hook, agent):
     assert libvirt("a", "prepare") == (1, "")
 
 
-@pytest.mark.extended
 async def test_a_release_is_repeated_until_the_array_is_closed(cluster, hook):
     client = await NbdClient.connect(cluster.sockets("r")["c"], "r")
     read, write = os.pipe()
@@ -147,7 +145,6 @@ def test_autostart_waits_for_the_daemon_and_a_quorum(cluster, hook):
     assert cluster.detail("r", cluster["a"]).running == ("a",)
 
 
-@pytest.mark.extended
 def test_a_second_owner_that_stays_is_a_problem(cluster):
     assert_succeeded(mdcadm(cluster, "a", "--activate", "--migrate", "r"))
     waits = []
@@ -163,7 +160,6 @@ def test_a_second_owner_that_stays_is_a_problem(cluster):
     assert health.waits_to_share([wait._replace(since_ms=15 * 60_000)])
 
 
-@pytest.mark.extended
 def test_a_stop_does_not_wait_for_a_frozen_node(cluster, agent):
     assert_succeeded(mdcadm(cluster, "a", "--activate", "--migrate", "r"))
     cluster.until(lambda: cluster["b"].status().writer, "a writer")
@@ -173,7 +169,6 @@ def test_a_stop_does_not_wait_for_a_frozen_node(cluster, agent):
     assert agent("c", "monitor")[0] == ocf.NOT_RUNNING
 
 
-@pytest.mark.extended
 def test_stopping_an_inactive_array_needs_no_quorum(cluster, agent):
     cluster["b"].freeze()
     cluster["c"].freeze()

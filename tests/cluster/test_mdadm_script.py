@@ -58,7 +58,6 @@ def mdcadm(line: str, socket: Path, base: Path) -> subprocess.CompletedProcess[s
     return run("mdcadm", "--socket", socket, *words)
 
 
-@pytest.mark.extended
 def test_a_script_for_mdadm_does_the_same_on_any_node(tmp_path: Path) -> None:
     with Cluster(tmp_path) as cluster:
         cluster.start_all()

@@ -49,7 +49,6 @@ def assert_needs_full_recovery(cluster: TracedCluster, image: Path, why: str) ->
     cluster.until(lambda: states(cluster) == ["in_sync", "in_sync"], "it is recovered")
 
 
-@pytest.mark.extended
 def test_only_one_of_two_concurrent_adds_of_a_disk_succeeds(cluster: TracedCluster) -> None:
     """Two nodes add the same disk to different arrays at almost the same time. One is refused."""
     images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(6)]
@@ -73,7 +72,6 @@ def test_only_one_of_two_concurrent_adds_of_a_disk_succeeds(cluster: TracedClust
             assert sorted(pool.map(add, range(2))) == [False, True]
 
 
-@pytest.mark.extended
 def test_a_member_is_replaced_by_another(cluster: TracedCluster) -> None:
     """A member is failed and removed, and a new disk recovers while all nodes write."""
     images, size = create_array(cluster)
@@ -119,7 +117,6 @@ def test_a_member_that_comes_back_gets_what_it_missed(
     assert 0 < done.covered_sectors(images[1].name) <= size // 4
 
 
-@pytest.mark.extended
 def test_a_new_disk_in_its_place_is_not_re_added(cluster: TracedCluster) -> None:
     """A blank disk lacks the data that a bitmap recovery assumes, so it needs a full recovery."""
     images, size = create_array(cluster)
@@ -150,7 +147,6 @@ def test_an_old_copy_of_a_member_is_not_re_added(cluster: TracedCluster) -> None
     verify_and_stop(cluster, images, load)
 
 
-@pytest.mark.extended
 def test_a_clone_beside_a_member_changes_nothing(cluster: TracedCluster) -> None:
     """A SAN snapshot of a member becomes visible. It must not be re-added as the member, either."""
     images, size = create_array(cluster)
@@ -177,7 +173,6 @@ def test_a_clone_beside_a_member_changes_nothing(cluster: TracedCluster) -> None
     verify_and_stop(cluster, images, load)
 
 
-@pytest.mark.extended
 def test_a_follower_is_killed(tmp_path: Path) -> None:
     """The resync copies only the chunks that the killed follower may have been writing."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -201,7 +196,6 @@ def test_a_follower_is_killed(tmp_path: Path) -> None:
         assert 0 < done.covered_sectors(images[1].name) <= size // 4
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("is_writer", [True, False], ids=["writer", "follower"])
 def test_a_node_is_killed_in_a_batch_of_writes(tmp_path, is_writer):
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
@@ -292,7 +286,6 @@ def writer_or_follower(cluster: TracedCluster, writer: bool) -> TracedDaemon:
     return cluster.traced(found.name)
 
 
-@pytest.mark.extended
 def test_a_check_counts_the_mismatches_that_a_repair_fixes(cluster: TracedCluster) -> None:
     """All nodes write during the checks. A write in flight must not count as a mismatch."""
     images, size = create_array(cluster)

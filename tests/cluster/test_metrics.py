@@ -16,7 +16,7 @@ from mdcluster.tools.mdcadm import main
 from tests.cluster.support.harness import TIMEOUT_S, free_ports
 from tests.cluster.support.traced import TracedCluster
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 RULES = SHARE_DIR / "monitoring/alerts.yml"
 

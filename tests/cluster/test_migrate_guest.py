@@ -13,7 +13,7 @@ from tests.cluster.support.harness import TIMEOUT_S
 from tests.support import mock_libvirt
 from tests.unit.tools import schemas
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture

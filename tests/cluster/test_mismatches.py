@@ -45,7 +45,6 @@ def create(admin, *options):
     admin.cluster.until_running("r", "abc")
 
 
-@pytest.mark.extended
 def test_the_majority_wins_and_the_list_outlasts_the_writer(admin):
     cluster, legs = admin.cluster, admin.legs
     create(admin, "-l1", "-n3", *legs)
@@ -112,7 +111,6 @@ def test_reads_and_the_resync_keep_to_the_trusted_member_after_a_crash(admin):
     assert saved(admin)[8191].startswith(b"oops")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("count", [2, pytest.param(3, marks=pytest.mark.soak)])
 def test_a_new_cluster_adopts_the_trust_and_the_votes_of_a_lost_one(admin, count):
     cluster, legs = admin.cluster, admin.legs[:count]

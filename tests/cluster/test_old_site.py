@@ -81,7 +81,6 @@ def sites(request, tmp_path, capsys):
         yield OldAndNewCluster(old, new, capsys)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("sites", [2], indirect=True)
 def test_the_old_site_boots_and_gives_its_half_up(sites):
     old, own, taken, mdcadm = sites.old, sites.own, sites.taken, sites.mdcadm
@@ -144,7 +143,6 @@ def test_a_frozen_daemon_drops_the_write_that_waited_for_it(sites):
     sites.assert_untouched()
 
 
-@pytest.mark.extended
 def test_a_member_that_was_lost_and_adopted_is_not_added_again(sites):
     old, taken, mdcadm = sites.old, sites.taken, sites.mdcadm
     old["a"].kill()

@@ -14,7 +14,6 @@ from tests.nbd_client import NbdClient
 pytestmark = pytest.mark.cluster
 
 
-@pytest.mark.extended
 def test_the_copying_node_stops_and_starts_alone(tmp_path):
     with TracedCluster(tmp_path, settings=VERY_SLOW) as cluster:
         cluster.start_all()

@@ -56,7 +56,6 @@ def test_an_array_without_superblocks_starts_by_itself(tmp_path: Path) -> None:
         assert [member.state for member in made.members] == ["in_sync"] * 2
 
 
-@pytest.mark.extended
 def test_a_disk_that_was_used_for_something_else_since_is_left_alone(tmp_path: Path) -> None:
     endless = "degraded_wait_ms = 600000"  # The reason is told only until the degraded start.
     with TracedCluster(tmp_path, settings=f"{FULL_SPEED}[policy]\n{endless}\n") as cluster:

@@ -10,7 +10,7 @@ import pytest
 from tests.cluster.support.polling import wait_for
 from tests.cluster.support.user_shell import UserShell
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 GUIDE = Path(__file__).parents[2] / "docs/guide"
 IMAGES = {"east-1": "a", "west-1": "b", "east-2": "c", "west-2": "d", "sdb": "a", "sdc": "b"}

@@ -18,7 +18,7 @@ from tests.cluster.support.user_shell import UserShell
 from tests.timings import TIMEOUT_S
 from tests.unit.tools import schemas
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 ROOT = Path(__file__).parents[2]
 

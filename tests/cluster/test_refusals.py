@@ -12,7 +12,7 @@ from tests.cluster.support.mirror import Mirror
 from tests.walk.copies.rig import Rig
 from tests.walk.report import Report
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 THREE_WAY = "--grow r -n3 --add d2; --wait r"
 DEGRADED = "r --fail d1"

@@ -55,7 +55,6 @@ def journal(node):
     }
 
 
-@pytest.mark.extended
 def test_the_keys_in_etcd_are_the_same_witness_with_all_commits(recorded, monkeypatch):
     dump = json.loads((recorded / "etcd/keys.json").read_text())
     (term_a, _), (term_b, entries) = (journal(recorded / "etcd" / name) for name in "ab")
@@ -105,7 +104,6 @@ def test_the_marks_of_continue_without_hold_back_only_the_other_node(recorded):
     assert (has_newer_commit(path, entries, a), has_newer_commit(path, entries, b)) == (True, False)
 
 
-@pytest.mark.extended
 def test_upgraded_daemons_let_only_the_marked_node_continue(recorded):
     base = recorded / "upgraded"
     base.mkdir()

@@ -83,7 +83,6 @@ def test_the_writer_loses_its_role_and_its_vote(cluster, way):
     cluster.until_witness()
 
 
-@pytest.mark.extended
 def test_a_follower_with_a_replaced_key_cannot_win_the_witness(cluster, tmp_path):
     trusted, revoked = cluster.writer_and_follower()
     revoked.clusterips = tmp_path / "old"
@@ -129,7 +128,6 @@ def test_a_deleted_line_removes_one_of_two(cluster):
     cluster.until(lambda: cluster.detail("r", trusted).running == (trusted.name,), "it has left")
 
 
-@pytest.mark.extended
 def test_a_writer_that_keeps_its_role_is_revoked_only_by_force(cluster, capsys):
     revoked, trusted = cluster.writer_and_follower()
     (revoked.faults / "cut").touch()  # The writer's links stay up, but it receives no request.

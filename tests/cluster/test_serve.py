@@ -22,7 +22,7 @@ from tests.cluster.support.harness import TIMEOUT_S, free_ports
 from tests.cluster.support.traced import TracedCluster
 from tests.unit.tools import schemas
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture(scope="module")

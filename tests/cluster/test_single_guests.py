@@ -43,7 +43,6 @@ def test_each_command_has_its_result_as_soon_as_it_ends(cluster):
     assert "--failover-stop db" in history
 
 
-@pytest.mark.extended
 def test_a_drain_leaves_only_a_stuck_guest_and_undrain_brings_the_other_home(cluster):
     a = cluster.libvirt["a"]
     cluster.command("--failover-move", "r", "b", "--owner-only")

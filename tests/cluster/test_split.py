@@ -91,7 +91,6 @@ def test_wrong_requests_change_nothing(tmp_path, capsys):
         assert [m.state for m in cluster.detail("r").members] == ["in_sync", "in_sync", "faulty"]
 
 
-@pytest.mark.extended
 async def test_the_writer_dies_and_a_reader_is_lost(tmp_path, capsys):
     """The dead writer's bitmap bits are kept for --rejoin, even with only one member in sync."""
     with TracedCluster(tmp_path) as cluster:

@@ -22,7 +22,6 @@ def waits(daemon, cause):
     return [wait for wait in found if wait["cause"] == cause]
 
 
-@pytest.mark.extended
 def test_a_pause_of_five_seconds_fences_nobody(tmp_path):
     agent = tmp_path / "fence_process"
     agent.write_text(AGENT)
@@ -42,7 +41,6 @@ def test_a_pause_of_five_seconds_fences_nobody(tmp_path):
         assert cluster.serving("r") == set("abc")
 
 
-@pytest.mark.extended
 def test_slow_journals_elect_a_writer_and_are_named(tmp_path):
     with TracedCluster(tmp_path) as cluster:
         for name in "abc":

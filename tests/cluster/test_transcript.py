@@ -18,7 +18,6 @@ PLANTED = {
 }
 
 
-@pytest.mark.extended
 def test_only_intended_differences_from_the_last_release(tmp_path_factory):
     old, new = record(tmp_path_factory.mktemp("t"), PREVIOUS)
     for row, code in ROWS.items():

@@ -20,7 +20,7 @@ from tests.unit.tools.schemas import check
 pytestmark = pytest.mark.cluster
 
 
-@pytest.fixture(params=["disk", pytest.param("etcd", marks=pytest.mark.extended)])
+@pytest.fixture(params=["disk", "etcd"])
 def witness(request, tmp_path):
     if request.param == "disk":
         yield QuorumDisk(tmp_path / "quorum")
@@ -113,7 +113,6 @@ def lose_the_witness(cluster, load, witness):
     cluster.rejoin(follower)
 
 
-@pytest.mark.extended
 def test_a_witness_is_added_replaced_and_removed_online(tmp_path):
     with pair(tmp_path) as cluster, cluster.load() as load:
         plain = {daemon.name: daemon.config.read_text() for daemon in cluster.live_daemons}

@@ -80,7 +80,6 @@ class OldCluster(MixedCluster):
         assert_has_writes(self.one[2], self.blocks["one"])
 
 
-@pytest.mark.extended
 def test_rolling_upgrade_from_the_previous_release(tmp_path):
     with OldCluster(tmp_path, released.PREVIOUS) as cluster:
         cluster.start_with_arrays()
@@ -153,7 +152,6 @@ def test_all_daemons_die_in_a_resync_and_two_of_three_are_upgraded(tmp_path, com
             assert_downgrade_refused(cluster["a"], cluster.old)
 
 
-@pytest.mark.extended
 def test_a_forgotten_daemon_of_an_older_release_is_refused_and_no_second_writer(tmp_path):
     with OldCluster(tmp_path, "f248598c") as cluster:
         cluster.start_with_arrays()

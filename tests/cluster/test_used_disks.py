@@ -80,7 +80,6 @@ def test_confirmed_signatures_are_erased(tmp_path, capsys, option):
         assert [set(probe(str(leg))) for leg in legs] == [{"linux_raid_member"}] * 3
 
 
-@pytest.mark.extended
 def test_overwritten_superblocks_are_rewritten_only_by_force(tmp_path, capsys):
     with TracedCluster(tmp_path) as cluster:
         cluster.start_all()

@@ -62,7 +62,6 @@ def test_a_new_host_in_the_place_of_an_old_one_is_admitted(tmp_path: Path) -> No
         assert writer.status().quorum.voters == 3
 
 
-@pytest.mark.extended
 async def test_roles_change_with_a_restart(tmp_path: Path) -> None:
     """One of two voters becomes a spectator, and then a voter again."""
     with TracedCluster(tmp_path, nodes=2) as cluster:

@@ -51,7 +51,6 @@ def test_usage_errors(words, tmp_path):
     assert main(["--wait-ready", *words, f"--socket={tmp_path}/none"]) == 2
 
 
-@pytest.mark.extended
 def test_an_activation_at_boot_waits_for_the_daemon_and_a_quorum(tmp_path):
     with TracedCluster(tmp_path) as cluster:
         cluster.start_all()

@@ -22,7 +22,6 @@ def command(daemon: Daemon, *words: str) -> list[str]:
     return [*program, f"--socket={daemon.socket}"]
 
 
-@pytest.mark.extended
 def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
     with TracedCluster(tmp_path, settings=PACED) as cluster:
         cluster.start_all()

@@ -115,7 +115,6 @@ def test_maintenance_and_other_changes_are_warned_of(tmp_path):
         assert "r loses its candidate b" in cluster.command("--reload")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mirror", [True], indirect=True)
 def test_a_new_disk_that_a_candidate_cannot_read_is_warned_of(mirror):
     rig, disk = mirror.rig, mirror.rig.disks[2]
@@ -134,7 +133,6 @@ def test_a_new_disk_that_a_candidate_cannot_read_is_warned_of(mirror):
     assert warning in run("r", "--add", str(disk.path))
 
 
-@pytest.mark.extended
 def test_lost_luns_lower_health_and_raise_an_alert_without_a_command(tmp_path):
     def healths():
         return {daemon.status().health for daemon in cluster.live_daemons}
@@ -220,7 +218,6 @@ def problems_at(cluster, node):
     return " ".join(wait.reason for wait in cluster[node].status().problems)
 
 
-@pytest.mark.extended
 def test_work_on_a_drained_node_is_maintenance_until_it_is_undrained(tmp_path):
     def maintenance():
         return " ".join(wait.reason for wait in cluster["a"].status().forecast.maintenance)
@@ -245,7 +242,6 @@ def test_work_on_a_drained_node_is_maintenance_until_it_is_undrained(tmp_path):
         cluster.until(lambda: cluster["a"].status().health == Health.HEALTHY, "b has passed")
 
 
-@pytest.mark.extended
 def test_a_node_that_returns_with_a_defect_is_never_healthy(tmp_path):
     def has_reported():
         status = cluster["a"].status()
@@ -262,7 +258,6 @@ def test_a_node_that_returns_with_a_defect_is_never_healthy(tmp_path):
         cluster.until(has_reported, "the lost LUN is named")
 
 
-@pytest.mark.extended
 def test_a_failed_move_is_remembered_until_it_is_cleared(tmp_path):
     with Standbys(tmp_path) as cluster:
         cluster.start_failover("--candidates=a,b")
@@ -277,7 +272,6 @@ def test_a_failed_move_is_remembered_until_it_is_cleared(tmp_path):
         assert cluster.loss_of("a")[0]["verdict"] == "moves"
 
 
-@pytest.mark.extended
 def test_an_array_without_a_failover_that_no_other_node_could_run(tmp_path):
     with Standbys(tmp_path) as cluster:
         cluster.start_failover()
@@ -290,7 +284,6 @@ def test_an_array_without_a_failover_that_no_other_node_could_run(tmp_path):
         assert cluster["a"].status().forecast.state == "as_promised"
 
 
-@pytest.mark.extended
 def test_a_missing_interpreter_is_warned_of_and_keeps_the_services_from_leaving(tmp_path):
     with Standbys(tmp_path) as cluster:
         (tmp_path / "service-b").write_text("#!/opt/missing/sh\n")
@@ -300,7 +293,6 @@ def test_a_missing_interpreter_is_warned_of_and_keeps_the_services_from_leaving(
         cluster.until(lambda: cluster.running() == "a", "the services are back")
 
 
-@pytest.mark.extended
 def test_a_stop_program_without_its_interpreter_refuses_no_move(tmp_path):
     with Standbys(tmp_path) as cluster:
         (stop := tmp_path / "stop-b").write_text("#!/opt/missing/sh\n")
@@ -315,7 +307,6 @@ def test_a_stop_program_without_its_interpreter_refuses_no_move(tmp_path):
         assert cluster.running() == "b"
 
 
-@pytest.mark.extended
 def test_an_array_that_a_node_cannot_start_refuses_no_move_of_another(tmp_path):
     with Standbys(tmp_path) as cluster:
         cluster.start_failover("--candidates=a,b")
@@ -326,7 +317,6 @@ def test_an_array_that_a_node_cannot_start_refuses_no_move_of_another(tmp_path):
         assert "is running on b" in cluster.command("--failover-move", "r", "b")
 
 
-@pytest.mark.extended
 def test_a_drained_writer_may_lose_its_luns(tmp_path):
     with Standbys(tmp_path) as cluster:
         cluster.start_failover("--candidates=a,b")

@@ -26,7 +26,6 @@ def until_told(cluster, daemon, cause):
     return told
 
 
-@pytest.mark.extended
 def test_a_forgotten_array_is_reported_until_it_is_adopted(
     tmp_path: Path,
 ) -> None:

@@ -71,6 +71,10 @@ class Recorder:
         self._sync_writes = itertools.count(1)
         self._fd = os.open(directory / "trace", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
 
+    def has(self, name: str) -> bool:
+        """Whether the fault's file exists. This runs for each message, so it avoids `pathlib`."""
+        return os.access(f"{self.directory}/{name}", os.F_OK)
+
     def record(self, what: str, **facts: object) -> None:
         line = json.dumps({"what": what, "ms": boottime_ms(), "pid": os.getpid(), **facts})
         os.write(self._fd, line.encode() + b"\n")
@@ -96,8 +100,8 @@ class Recorder:
             return
         if next(self._sync_writes) > allowed:
             (self.directory / "copy-held").touch()
-            while (self.directory / "hold-copy").exists():
-                time.sleep(0.005)
+            while self.has("hold-copy"):
+                time.sleep(0.02)
             self._sync_writes = itertools.count(1)
 
     def delay_s(self, kind: str) -> float:
@@ -113,7 +117,7 @@ class Recorder:
             return False
 
     def injects_eio(self, name: str) -> bool:
-        return (self.directory / f"eio-{name}").exists()
+        return self.has(f"eio-{name}")
 
 
 RECORDER = Recorder(Path(os.environ[FAULTS_ENV_VAR]))
@@ -167,9 +171,9 @@ class TracedFaults(FaultInjector):
 
 
 def _inject_medium_errors(access, name):
-    shared = RECORDER.directory.parent.parent / "medium"
-    if not shared.exists():
+    if not RECORDER.has("../../medium"):
         return
+    shared = RECORDER.directory.parent.parent / "medium"
     full = shared / f"full-{name}"
     writes = access.direction is Direction.WRITE
     if writes and full.exists() and access.hi_sectors > int(full.read_text()):
@@ -188,28 +192,28 @@ class TracedDriver(EmbeddedDriver):
     def __init__(self, nbd_dir: Path, gate_check: Callable[[], None], **settings: Any) -> None:
         gate = getattr(gate_check, "__self__")  # noqa: B009 - `gate_check` is a bound method
         assert isinstance(gate, TracedGate)
-        faults = None if (RECORDER.directory / "batches").exists() else TracedFaults()
+        faults = None if RECORDER.has("batches") else TracedFaults()
         super().__init__(nbd_dir, gate.check_copy, injector=faults, **settings)
 
     async def begin_sync(self, array, kind, position_sectors, scrub):
-        if (RECORDER.directory / "refuse-sync").exists():
+        if RECORDER.has("refuse-sync"):
             raise DriverError("Cannot allocate memory (injected)")
         await super().begin_sync(array, kind, position_sectors, scrub)
         RECORDER.record("sync", kind=kind.value, position=position_sectors)
 
     async def suspend_range(self, array, lo_sectors, hi_sectors):
-        if (RECORDER.directory / "hang-hold").exists():
+        if RECORDER.has("hang-hold"):
             raise HungError("md hung while moving a suspended range (injected)")
         await super().suspend_range(array, lo_sectors, hi_sectors)
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         RECORDER.record("fail")
-        while (RECORDER.directory / "delay-fail").exists():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        while RECORDER.has("delay-fail"):  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
         await super().fail(array, device)
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
-        if not force and (RECORDER.directory / "refuse-stop").exists():
+        if not force and RECORDER.has("refuse-stop"):
             raise ArrayBusyError("the array is in use (injected)")
         return await super().stop(array, force=force)
 
@@ -227,12 +231,12 @@ def slow_append(store: Store, records: Any) -> None:
 
 
 def message_unless_cut(runtime, node, payload):
-    if not (RECORDER.directory / "cut").exists():
+    if not RECORDER.has("cut"):
         _MESSAGE(runtime, node, payload)
 
 
 def abandon_unless_missed(responder, sender, message):
-    if not (RECORDER.directory / "miss-abandon").exists():
+    if not RECORDER.has("miss-abandon"):
         _ON_ABANDON(responder, sender, message)
 
 
@@ -246,7 +250,7 @@ def run_or_die(context, transfers):
 
 
 def write_unless_hung(disk, register, snapshot):
-    while snapshot and (RECORDER.directory / "hang-witness").exists():
+    while snapshot and RECORDER.has("hang-witness"):
         time.sleep(0.05)
     _WRITE_WITNESS(disk, register, snapshot)
 
@@ -258,12 +262,12 @@ _ON_ABANDON = RoundResponder.on_abandon
 
 
 def scan_candidates(patterns: Any, hints: Any = (), skip: Any = ()) -> tuple[str, ...]:
-    short = (RECORDER.directory / "short-scan").exists()
+    short = RECORDER.has("short-scan")
     return candidate_paths((), hints[:2], skip) if short else candidate_paths(patterns, hints, skip)
 
 
 def survey_if_thin(*arguments):
-    return survey_member(*arguments) if (RECORDER.directory / "thin").exists() else MapSurvey()
+    return survey_member(*arguments) if RECORDER.has("thin") else MapSurvey()
 
 
 _OPEN = device.open_direct
