@@ -35,7 +35,7 @@ class MetricsServer:
     def __init__(self, host: str, port: int, collect: Callable[[], Iterable[Metric]]) -> None:
         self._address = host, port
         self._collect = collect
-        self._clients: dict[asyncio.Task[None], asyncio.WriteTransport] = {}
+        self._clients: dict[asyncio.Task[None], asyncio.StreamWriter] = {}
         self._render_lock = asyncio.Lock()
         self._page = b""
         self._rendered_at_s = -math.inf
@@ -68,12 +68,12 @@ class MetricsServer:
         if len(self._clients) >= CONNECTIONS_MAX:
             self._drop(next(iter(self._clients)))  # Drop the oldest client, which may be idle.
         task = asyncio.create_task(self._serve(reader, writer))
-        self._clients[task] = writer.transport
+        self._clients[task] = writer
         task.add_done_callback(self._drop)
 
     def _drop(self, task: asyncio.Task[None]) -> None:
-        if transport := self._clients.pop(task, None):
-            transport.abort()
+        if writer := self._clients.pop(task, None):
+            writer.transport.abort()
             if not task.done():
                 task.cancel()
 

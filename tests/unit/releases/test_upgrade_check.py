@@ -142,6 +142,7 @@ def test_settings_without_a_usable_state_directory_give_the_default(tmp_path, te
 
 @pytest.mark.usefixtures("daemon")
 @pytest.mark.parametrize(("installed", "is_refused"), [("0.8.0", True), (VERSION, False)])
+@pytest.mark.extended
 def test_make_install_asks_before_it_changes_anything(tmp_path, installed, is_refused):
     (tmp_path / f"lib/python3.11/site-packages/mdcluster-{installed}.dist-info").mkdir(parents=True)
     stage = Path(sys.executable).parents[1]

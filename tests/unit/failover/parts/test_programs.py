@@ -76,7 +76,6 @@ async def test_a_start_that_its_agent_does_not_survive_is_stopped(rig, tmp_path)
     assert await needs_stop(rig, tmp_path)
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning")  # The child cannot be awaited.
 async def test_an_error_after_the_program_has_begun_needs_a_stop(rig, tmp_path, monkeypatch):
     def refuse(_pid):
         raise OSError(errno.EMFILE, "Too many open files")

@@ -849,7 +849,7 @@ async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_pa
     gate.handle(GateEvent.COMMITTED_FAULTY)
     found.table.members[device(1)].gate = gate
     found.blocked_writes.unblock = lambda _: md_returns.wait(TIMEOUT_S)
-    members = RunningArray(found, Threads(10_000, suspend_deadline_ms=10)).members
+    members = RunningArray(found, Threads(1000 * TIMEOUT_S, suspend_deadline_ms=10)).members
     with found.blocked_writes.md_may_wait_for_writes():
         with pytest.raises(IoTimeoutError):
             await members.hasten(frozenset(), free=True)

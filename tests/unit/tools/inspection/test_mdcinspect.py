@@ -87,18 +87,25 @@ READ_ONLY_SYSCALLS = {
 """The system calls allowed on a member. The allowed ioctls ask for its sizes."""
 
 
+SHOW_EACH_VIEW = """
+import os, sys
+from mdcluster.tools import mdcinspect
+for view in mdcinspect.VIEWS:
+    os.access("next view", os.F_OK)
+    assert mdcinspect.main([view, *sys.argv[1:]]) == 0, view
+"""
+
+
 @pytest.mark.skipif(STRACE is None, reason="strace is not installed here")
-@pytest.mark.parametrize("view", extended_except(VIEWS, "verify"))
-@pytest.mark.extended
 def test_no_system_call_could_write_to_a_member(
-    view: str, healthy_array: CommittedArray, tmp_path: Path
+    healthy_array: CommittedArray, tmp_path: Path
 ) -> None:
     """strace also sees the calls that Python or a library makes without using `os.open`."""
     before = [
         (Path(path).stat().st_mtime_ns, Path(path).read_bytes()) for path in healthy_array.paths
     ]
     log = tmp_path / "strace.log"
-    command = [sys.executable, "-m", "mdcluster.tools.mdcinspect", view, *healthy_array.paths]
+    command = [sys.executable, "-c", SHOW_EACH_VIEW, *healthy_array.paths]
     done = subprocess.run(
         [str(STRACE), "-f", "-y", "-s", "0", "-o", str(log), *command],
         capture_output=True,
@@ -112,9 +119,11 @@ def test_no_system_call_could_write_to_a_member(
         line for line in log.read_text().splitlines() if any(p in line for p in healthy_array.paths)
     ]
     on_members = [line.split(maxsplit=1)[1] for line in lines if "execve(" not in line]
-    assert len([line for line in on_members if line.startswith("openat(")]) >= len(
-        healthy_array.paths
-    )
+    _, *by_view = log.read_text().split('"next view"')
+    assert len(by_view) == len(VIEWS)
+    for calls in by_view:
+        opens = [line for line in calls.splitlines() if " openat(" in line]
+        assert all(any(path in line for line in opens) for path in healthy_array.paths)
     for line in on_members:
         name = line.partition("(")[0]
         assert name in READ_ONLY_SYSCALLS | {"stat", "newfstatat", "readlink"}, line

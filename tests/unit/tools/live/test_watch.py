@@ -477,6 +477,7 @@ def test_a_closed_pipe_ends_the_watch(path: Path) -> None:
         reader.block()
         reader.out.close()
         assert reader.process.wait(LIMIT_S) == 0
+        reader.end()
 
 
 # --- deciding whether the display has changed ----------------------------------------------------
