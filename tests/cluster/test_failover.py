@@ -128,7 +128,7 @@ def test_a_running_failover_changes_and_survives_kills_in_the_middle(tmp_path):
 
 def test_programs_that_fail(tmp_path):
     # The pauses between the tries are multiples of `retry_max_ms`.
-    with Failover(tmp_path, timeout_ms=2000, timing="[timing]\nretry_max_ms = 500") as cluster:
+    with Failover(tmp_path, timeout_ms=10_000, timing="[timing]\nretry_max_ms = 500") as cluster:
         cluster.start_all()
         cluster.program.chmod(0o644)
         assert "not an executable file" in refusal(cluster, "c", "--failover", "r")

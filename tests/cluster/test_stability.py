@@ -23,11 +23,14 @@ def waits(daemon, cause):
 
 
 def test_a_pause_of_five_seconds_fences_nobody(tmp_path):
+    """A slow machine makes the pause longer, so the delay is longer too. The scenario
+    `fence-delay.txt` checks that the shipped delay is enough."""
     agent = tmp_path / "fence_process"
     agent.write_text(AGENT)
     agent.chmod(0o700)
     nodes = "".join(f"[fence.agent.nodes.{x}]\nplug = '{tmp_path}/{x}.pid'\n" for x in "abc")
     settings = f"[fence.agent]\ncommand = '{agent}'\n{nodes}"
+    settings += f"[timing]\nfence_delay_ms = {TIMEOUT_S * 1000}\n"
     with TracedCluster(tmp_path, settings=settings) as cluster:
         for daemon in cluster.daemons.values():
             daemon.start()

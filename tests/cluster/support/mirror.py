@@ -13,7 +13,7 @@ from tests.walk.copies.steps import Steps
 
 class MirrorRig(Rig):
     timings = frozendict()
-    detection_s = TIMEOUT_S  # Only the walk judges the speed of the detection.
+    io_s = detection_s = TIMEOUT_S  # Only the walk judges the speed of I/O and of the detection.
 
 
 class Mirror(Steps):
