@@ -241,13 +241,7 @@ def test_an_established_array_restarts_on_its_overwritten_last_copy(tmp_path):
         cluster.until(stopped.nbd_socket("data").exists, "the array runs there again")
 
 
-@pytest.mark.parametrize(
-    ("verb", "lost_count"),
-    [
-        ("--adopt", 2),
-        *(*x for x in [("--adopt", 1), ("--create", 2)]),
-    ],
-)
+@pytest.mark.parametrize(("verb", "lost_count"), [("--adopt", 2), ("--adopt", 1), ("--create", 2)])
 def test_a_late_commit_starts_no_disk_that_has_lost_its_nonce(tmp_path, verb, lost_count):
     """A refused retry removes a dead writer's nonces, and its entry is committed after all."""
     with TracedCluster(tmp_path, settings=FULL_SPEED) as cluster:
