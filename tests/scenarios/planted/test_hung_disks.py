@@ -43,7 +43,7 @@ BUGS = {
         GatedWrites,
         "on_elected",
         lambda _: None,
-        "transfer-hung-grace",
+        "transfer-hung-copy",
     ),
     "a zeroing ends at its deadline": (
         GatedWrites,
