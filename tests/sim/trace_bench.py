@@ -9,6 +9,7 @@ the script has filled it with.
 import asyncio
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import lru_cache
 from typing import Any, Final, cast
 
 from mdcluster.core import effects, events
@@ -342,7 +343,7 @@ class ModelBench:
         return self._world.disks[self.path(device)]
 
     def data_of(self, device: DeviceId) -> bytes:
-        return b"".join(bytes([value]) * BLOCK_BYTES for value in self._disk(device).data)
+        return _image(tuple(self._disk(device).data))
 
     def put(self, device: DeviceId, lo_sectors: int, data: bytes) -> None:
         lo = lo_sectors // BLOCK_SECTORS
@@ -390,3 +391,9 @@ def _no_core(_: Host) -> Core:
 def _member(leg: MdMember) -> MemberStatus:
     in_sync = leg.in_sync and not leg.faulty
     return MemberStatus(leg.device, leg.role, in_sync, leg.faulty, leg.blocked, 0)
+
+
+@lru_cache(maxsize=16)
+def _image(values: tuple[int, ...]) -> bytes:
+    """Return a disk's bytes. Every poll reads all disks, and nearly all are unchanged."""
+    return b"".join(bytes([value]) * BLOCK_BYTES for value in values)
