@@ -42,7 +42,7 @@ os.pwritev, os.RWF_DSYNC = pwritev, RWF_DSYNC
 
 
 def marked(*in_ci):
-    """Return all releases as a test's parameters. CI runs `in_ci`, and `make soak` the others."""
+    """Return all releases as a test's parameters. CI runs `in_ci`, and the soak the others."""
     mark = pytest.mark
     return [pytest.param(x, marks=mark.extended if x in in_ci else mark.soak) for x in RELEASES]
 

@@ -1,4 +1,4 @@
-"""Draws the README's picture from `mdcadm --watch` in a sandbox: `make screenshot`."""
+"""Draws the README's picture from `mdcadm --watch` in a sandbox."""
 
 import re
 import sysconfig
@@ -47,7 +47,7 @@ def svg(lines: list[Text]) -> str:
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width:.0f}" height="{height}" '
         'font-family="DejaVu Sans Mono, Menlo, Consolas, monospace" font-size="14" fill="#e6edf3">',
-        "<!-- Made by `make screenshot`; do not edit. -->",
+        "<!-- Made by `python -m tests.watch_picture`; do not edit. -->",
         '<rect width="100%" height="100%" rx="6" fill="#161b22"/>',
     ]
     for row, line in enumerate(lines, 1):

@@ -21,6 +21,6 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the upgrade tests install earlier releases from the history
-      - run: make tools
+      - run: python3.15 -B -m tests.suites --only-tools
       - run: useradd --create-home tester && chown -R tester .
       - run: runuser -u tester -- make test

@@ -4,7 +4,7 @@ The supported types are `bool`, `int` (64 bits), `float`, `str`, string enums, n
 dataclasses, `tuple[X, ...]` and `X | None`. Fields with defaults are optional.
 """
 
-# `mdcadm` rarely needs it, and the daemon has loaded it already. `make fuzz` lacks `lazy import`.
+# `mdcadm` rarely needs it, and the daemon has loaded it already. The fuzzer lacks `lazy import`.
 __lazy_modules__ = ["inspect"]
 
 import types

@@ -7,7 +7,7 @@ it also sends event lines. `docs/reference/CONTROL.md` specifies the protocol.
 This module does no I/O and imports no third-party library, so that the client starts fast.
 """
 
-# Only a refusal needs it. `make fuzz` lacks `lazy import`.
+# Only a refusal needs it. The fuzzer's Python lacks `lazy import`.
 __lazy_modules__ = ["mdcluster.core.model"]
 
 import json

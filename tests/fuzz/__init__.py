@@ -1,1 +1,1 @@
-"""Coverage-guided fuzzing of our own parsers: `make fuzz`."""
+"""Coverage-guided fuzzing of our own parsers: `make test SUITE=fuzz`."""

@@ -1,4 +1,4 @@
-"""The replay log that `make sim REPLAY=seed` prints: one line per event, with time and host."""
+"""The replay log that `--replay SEED` prints: one line per event, with time and host."""
 
 from __future__ import annotations
 

@@ -254,7 +254,7 @@ def run_batch(seeds: list[int], jobs: int, *, floors: bool) -> int:
         results.append(result)
         if result.violation:
             print(f"seed {result.seed}: {result.violation}", flush=True)
-            print(f"  replay: make sim REPLAY={result.seed}", flush=True)
+            print(f"  replay: make test SUITE=sim REPLAY={result.seed}", flush=True)
         if len(results) % PROGRESS_SEEDS == 0:
             print(f"{len(results)} of {len(seeds)} seeds done", flush=True)
     load = report(results, time.monotonic() - began_s)

@@ -10,12 +10,6 @@ from mdcluster.handlers import node_access
 from tests.scenarios.runner import Runner
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """The product never waits for a child that may hang. Python warns about such a child at some
-    later garbage collection, in whichever test is running then."""
-    item.add_marker(pytest.mark.filterwarnings(r"ignore:subprocess \d+ is still:ResourceWarning"))
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Let Hypothesis run once before `gc.freeze`. Its first run looks for the owner of its random

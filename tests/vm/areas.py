@@ -1,4 +1,4 @@
-"""The areas of `make vm AREA=...`, and the one test per area that `make vm-core` runs."""
+"""The areas of the suite `vm`, and the one test per area that the suite `vm-core` runs."""
 
 import re
 from typing import NamedTuple
@@ -78,7 +78,7 @@ CORE = {area.core for area in AREAS.values()}
 
 
 def is_core(item, *, any_kernel):
-    """Whether `make vm-core` runs this test. `any_kernel` ignores the kernel in the test's ID."""
+    """Whether `vm-core` runs this test. `any_kernel` ignores the kernel in the test's ID."""
     if not any_kernel:
         return name_of(item) in CORE
     return _without_kernel(name_of(item)) in map(_without_kernel, CORE)

@@ -41,11 +41,13 @@ ROUNDS = int(os.environ.get("MDCLUSTER_VM_ROUNDS", "0"))
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "vm: stock kernels in virtual machines")
     config.addinivalue_line("markers", "smoke: part of every random sample")
-    config.addinivalue_line("markers", "fixed: the sample that CI runs, in User-Mode Linux")
+    config.addinivalue_line(
+        "markers", "fixed: the sample of the driver that CI runs, in User-Mode Linux"
+    )
     config.addinivalue_line("markers", "core: the most telling test of an area (areas.py)")
     config.addinivalue_line("markers", "kernel(series): on this one only, unless it was chosen")
     config.addinivalue_line("markers", "kernel_logs(*texts): problems that the test provokes")
-    config.addinivalue_line("markers", "proof: of a cluster under load; `make vm-soak` repeats it")
+    config.addinivalue_line("markers", "proof: of a cluster under load; vm-soak repeats it")
     config.addinivalue_line("markers", "small: needs one processor, so others may run beside it")
     config.addinivalue_line("markers", "long: takes minutes, only where a kernel was chosen")
     if unknown := [area for area in WANTED_AREAS if area not in AREAS]:
@@ -90,7 +92,7 @@ def pytest_collection_modifyitems(
             if is_core(item, any_kernel=bool(CHOSEN_KERNELS)):
                 item.add_marker(pytest.mark.core)
             if missing:
-                item.add_marker(pytest.mark.skip(reason=f"{PROGRAM} is missing: make vm-tools"))
+                item.add_marker(pytest.mark.skip(reason=f"{PROGRAM} is missing"))
     if WANTED_AREAS:
         items[:] = [item for item in items if AREA_OF.get(item.path.name) in WANTED_AREAS]
     if results := config.pluginmanager.get_plugin("vm-results"):

@@ -1,4 +1,4 @@
-"""The tests that `make vm-smoke` draws, in addition to those that are marked `smoke`."""
+"""The tests that `make test SUITE=vm-smoke` draws, in addition to those that are marked `smoke`."""
 
 import random
 

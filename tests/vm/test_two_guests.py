@@ -1,4 +1,4 @@
-"""Faults under verified I/O on two guests with a quorum disk. `make vm-smoke` runs one of them."""
+"""Faults under verified I/O on two guests with a quorum disk. The random sample has one of them."""
 
 import random
 
@@ -9,7 +9,6 @@ from tests.vm.cluster import quorum_disk
 from tests.vm.cluster.proof import Proof
 
 LAB = quorum_disk.LAB
-pytestmark = pytest.mark.fixed
 
 
 @pytest.fixture(scope="module")

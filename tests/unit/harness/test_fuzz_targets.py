@@ -1,4 +1,4 @@
-"""A short run of the targets of `make fuzz` on seeded mutations, without atheris."""
+"""A short run of the targets of `make test SUITE=fuzz` on seeded mutations, without atheris."""
 
 import random
 

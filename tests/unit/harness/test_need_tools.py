@@ -1,4 +1,4 @@
-"""`tests/need-tools.sh`, with stand-ins for the package manager and sudo."""
+"""`tests/suites/need-tools.sh`, with stand-ins for the package manager and sudo."""
 
 import shutil
 import subprocess
@@ -18,7 +18,7 @@ def test_missing_packages_are_installed_or_named(tmp_path, uid, sudo, installs):
         (tmp_path / name).write_text(f"#!/bin/sh\n{programs[name]}\n")
         (tmp_path / name).chmod(0o755)
     (tmp_path / "env").symlink_to(shutil.which("env"))
-    command = [ROOT / "tests/need-tools.sh", "id:present", "no-such-tool:absent"]
+    command = [ROOT / "tests/suites/need-tools.sh", "id:present", "no-such-tool:absent"]
     done = subprocess.run(
         command, env={"PATH": tmp_path}, capture_output=True, text=True, check=False
     )

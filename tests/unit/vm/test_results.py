@@ -1,4 +1,4 @@
-"""Resuming an interrupted `make vm`. Trivial tests stand in for the real VM tests."""
+"""Resuming an interrupted `make test SUITE=vm`. Trivial tests stand in for the real VM tests."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The selection of VM tests by `make vm-smoke`. No guest is started."""
+"""The selection of VM tests by `make test SUITE=vm-smoke`. No guest is started."""
 
 import json
 import os

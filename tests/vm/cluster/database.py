@@ -94,7 +94,7 @@ class DatabaseCluster(InstalledCluster):
         self.fencing, self.outside = fencing, lab["node3"]
         root = self.outside.root or Path("/")
         servers = sorted(root.glob("usr/lib/postgresql/*/bin/postgres"))
-        assert servers, "PostgreSQL is missing: tests/need-tools.sh pg_createcluster:postgresql"
+        assert servers, "PostgreSQL is missing: `make test SUITE=vm` installs it"
         self._programs = "/" / servers[-1].parent.relative_to(root)
         self._version = self._programs.parent.name
         self.unit = f"postgresql@{self._version}-lab.service"
