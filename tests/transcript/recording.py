@@ -4,14 +4,12 @@ import json
 import os
 import re
 import subprocess
-import threading
 import time
 from contextlib import contextmanager
 
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.tools.monitor.retries import FIRST_DELAY_MS
 from tests.cluster.support.mixed_releases import MixedCluster
-from tests.cluster.support.polling import is_listening
 from tests.released import ROOT
 from tests.timings import TIMEOUT_S
 from tests.transcript.rows import ROWS
@@ -25,12 +23,10 @@ PROGRAMS = {
     **dict.fromkeys(("mdclusterd", "sudo", "systemctl", "journalctl", "dmesg"), "exit 1"),
 }
 """Stand-ins that log their calls, and keep the commands away from this host and all others."""
-CORES = threading.Semaphore(2)
-"""Limits the programs that compute at once, so that the daemons of all tests keep their leases."""
 
 
 class Stage(MixedCluster):
-    """Daemons of one release. The shipped timings keep the writer in place on a busy machine."""
+    """Daemons of one release."""
 
     def __init__(self, base, python, nodes):
         (base / "bin").mkdir(parents=True)
@@ -45,13 +41,6 @@ class Stage(MixedCluster):
         self.image("../quorum", 256)
         for daemon in self.daemons.values():
             daemon.python = python
-
-    def start_all(self):
-        for daemon in self.daemons.values():
-            with CORES:
-                daemon.start()
-                self.until(lambda path=daemon.socket: is_listening(path), "the daemon listens")
-        self.writer()
 
     def calls(self):
         return self._log.read_text().replace(f"{self.base}/", "").splitlines()
@@ -94,11 +83,8 @@ def record_commands(stage, mode):
 
         def run(*words, is_endless=False):
             request = {"words": words, "mode": mode, "is_endless": is_endless}
-            with CORES:
-                print(
-                    json.dumps(request | {"timeout_s": TIMEOUT_S}), file=process.stdin, flush=True
-                )
-                return json.loads(process.stdout.readline().replace(f"{stage.base}/", ""))
+            print(json.dumps(request | {"timeout_s": TIMEOUT_S}), file=process.stdin, flush=True)
+            return json.loads(process.stdout.readline().replace(f"{stage.base}/", ""))
 
         def is_known(row):
             return run(*row.split(), "--help")["exit"] == 0
