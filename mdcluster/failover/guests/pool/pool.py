@@ -11,6 +11,8 @@ last restored, where it has arrived and run, or where somebody has added it.
 * A host's own files add a guest that the area has already only if that guest runs on the arrays.
 * The daemon stores whatever the notes name, for as long as they name it. So if the previous
   host's bundle arrives late, the present host overwrites it.
+* Secrets that the area has unencrypted are kept up to date that way until there is a key. To
+  withhold them would hide nothing, and keep the guest from starting on another host.
 
 `watch` runs beside the failover's other steps, which can take minutes. After a pivot to another
 disk, a takeover would use the old disk until the new bundle is stored.
@@ -36,6 +38,7 @@ from mdcluster.failover.guests.pool.blobs import Blobs
 from mdcluster.failover.guests.pool.bundles import Bundle, decode
 from mdcluster.failover.guests.pool.packing import Packer, restore_state
 from mdcluster.failover.guests.pool.receipts import Newer, Receipts
+from mdcluster.failover.guests.pool.sealing import has_secrets
 from mdcluster.failover.guests.pool.sealing_keys import Sealing, SealingKeys
 from mdcluster.failover.host.directory_watch import DirectoryWatch
 from mdcluster.failover.host.host import Host
@@ -106,6 +109,7 @@ class Pool:
         self._packed: set[str] = set()  # the UUIDs whose notes name their newest bundles
         self._keys = SealingKeys(host, keeper)
         self._sealings: dict[str, Sealing] = {}  # by UUID, for the bundle that was last packed
+        self._unencrypted: set[str] = set()  # the digests of the bundles with readable secrets
         self._tidied: object = None
         self.has_read = False
         self._directories: list[Path] = []
@@ -210,6 +214,7 @@ class Pool:
                     problems += self._note_stored(order, assignment)
                 self._note_shadowed(shadowed)
                 problems += await self._pack_all()
+                problems += await self._make_key()
             except GuestError as error:
                 order, problems = None, [str(error)]
             self._save(order, problems)
@@ -229,7 +234,9 @@ class Pool:
     def _bundle(self, uuid: str, digest: str) -> Bundle | None:
         if digest and digest not in self._bundles:
             with suppress(GuestError, FileNotFoundError):
-                self._bundles[digest] = decode(self._blobs.get(digest), uuid)
+                bundle = self._bundles[digest] = decode(self._blobs.get(digest), uuid)
+                if has_secrets(bundle) and not bundle.is_stub:
+                    self._unencrypted.add(digest)
         return self._bundles.get(digest)
 
     async def _unseal(self) -> None:
@@ -252,6 +259,17 @@ class Pool:
             if sealing.problem:
                 raise GuestError(f"guest {bundle.domain.name}: {sealing.problem}")
             return await self.in_thread(lambda: self._blobs.put(sealing.encode(bundle)))
+
+    async def _make_key(self) -> list[str]:
+        """Make the key that any holder needs for its unencrypted bundles. Return why that fails."""
+        bundle = next((self._bundles[x] for x in self._unencrypted), None)
+        if not (bundle and self._host.mailbox.plan().may_seal and self._assignment.may_change):
+            return []
+        try:
+            problem = (await self._keys.sealing_for(bundle, is_alone=True)).problem
+        except GuestError as error:
+            problem = str(error)
+        return [f"{bundle.domain.name} stays unencrypted on the array: {problem}"] * bool(problem)
 
     def _last_bundle(self, known: GuestProgress) -> Bundle | None:
         return self._bundle(known.uuid, known.digest) or self._stored.get(known.uuid)
@@ -521,6 +539,8 @@ class Pool:
         sealing = Sealing(is_needed=False)
         if self._host.mailbox.plan().may_seal:
             sealing = await self._keys.sealing_for(bundle, is_alone=self._assignment.may_change)
+        if sealing.problem and any(self._bundles[x] is last for x in self._unencrypted):
+            sealing = Sealing(is_needed=False)
         if not (known.digest and bundle is last and sealing == self._sealings.get(known.uuid)):
             await self._store(known, bundle, last, sealing)
         if sealing.problem:
@@ -536,6 +556,8 @@ class Pool:
             return
         digest = await self.in_thread(lambda: self._blobs.put(sealing.encode(bundle)))
         self._bundles[digest], self._sealings[known.uuid] = bundle, sealing
+        if has_secrets(bundle) and not sealing.is_needed:
+            self._unencrypted.add(digest)
         note(self._keeper, known.name, digest=digest)
         await self.in_thread(partial(self._receipts.put, bundle, digest))
 
@@ -556,6 +578,7 @@ class Pool:
         used = {one.digest for one in progress.guests}
         used |= {one.digest for one in order.bundles} if order else self._bundles.keys()
         self._bundles = {digest: one for digest, one in self._bundles.items() if digest in used}
+        self._unencrypted &= self._bundles.keys()
         uuids = self._stored_names() | {one.name: one.uuid for one in progress.guests}
         listing = _listing([self._member(x, uuids[x]) for x in self._names()]) if order else {}
         self._keeper.note_guests(progress.guests, pool_problems=(*problems,), **listing)

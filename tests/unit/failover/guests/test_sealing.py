@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model.failover import Layer, LayerKind
+from mdcluster.core.model.failover import Duty, Layer, LayerKind
+from mdcluster.core.model.places import Share
 from mdcluster.failover.guests.libvirt.domain import GuestError, parse_domain
 from mdcluster.failover.guests.pool import sealing, sealing_keys
 from mdcluster.failover.guests.pool.bundles import Bundle, decode, encode
@@ -123,6 +124,44 @@ async def test_nothing_is_sealed_until_every_node_could_open_it(host, storage):
     use(host, WITH_GROUP)
     await host.pool.follow()
     assert not has_secrets_in_clear(host) and host.stored("web").is_stub
+
+
+async def start_unsealed(host, spec):
+    part = host.own(("web",))
+    use(host, spec, may_seal=False)
+    assert await part.is_up()
+
+
+async def test_without_a_key_the_rise_of_the_level_takes_no_secrets_off_the_array(hosts, storage):
+    a, b = hosts
+    await start_unsealed(a, BARE)
+    use(a, BARE)
+    await a.pool.follow()
+    a.set_state("web", "second")
+    await a.pool.follow()
+    assert "web stays unencrypted" in a.progress.pool_problems[0]
+    await lose(a)
+    await start(b, BARE, epoch=2)
+    assert b.running() == ["web"] and b.state("web") == ("second", "second")
+    assert has_secrets_in_clear(b)
+
+
+async def test_the_owner_makes_the_key_for_which_another_holder_waits(hosts, storage):
+    (holder, owner), web = hosts, (guest_uuid("web"),)
+    await start_unsealed(holder, WITH_GROUP)
+    holder.assign(1, Duty.SHARE, share=Share("b", web, ()))
+    use(holder, WITH_GROUP)
+    await holder.pool.follow()
+    assert has_secrets_in_clear(holder) and not holder.progress.pool_problems
+
+    owner.own(("web",))
+    share = Share("b", (), (), foreign=web, is_owner=True, may_change=True)
+    owner.assign(1, Duty.SHARE, share=share)
+    use(owner, WITH_GROUP)
+    await owner.pool.follow()
+    holder.now_ms += sealing_keys.RECHECK_MS
+    await holder.pool.follow()
+    assert not has_secrets_in_clear(holder) and holder.stored("web").sealed != WITHHELD
 
 
 async def test_a_converted_bundle_is_sealed_once_the_layers_are_open(host, storage):
