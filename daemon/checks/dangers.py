@@ -25,7 +25,12 @@ from mdcluster.core.model.cluster import ClusterState, array_states, is_cluster_
 from mdcluster.core.model.ids import DeviceId
 from mdcluster.daemon.checks import open_ports
 from mdcluster.daemon.checks.config import other_stack_dangers
-from mdcluster.daemon.checks.failovers import nested_mounts, unlisted_guests, unstorable_guests
+from mdcluster.daemon.checks.failovers import (
+    nested_mounts,
+    unlisted_guests,
+    unsealable_guests,
+    unstorable_guests,
+)
 from mdcluster.daemon.checks.fencing import fencing_dangers
 from mdcluster.daemon.checks.kernel import kernel_dangers
 from mdcluster.daemon.checks.volume_groups import autoactivation_dangers
@@ -70,6 +75,7 @@ CHECKS: Final[tuple[Callable[[CheckedNode], Iterable[Finding]], ...]] = (
         has_start_program=bool(node.settings.failover.start_program),
     ),
     lambda node: unstorable_guests(node.cluster, node.arrays, node.settings.paths.state_dir),
+    lambda node: unsealable_guests(node.cluster, node.arrays, node.settings.failover.libvirt_root),
 )
 
 

@@ -9,12 +9,14 @@ from pathlib import Path
 from mdcluster.control.checkup import Finding, Topic, errors
 from mdcluster.core.model.array import ArrayState
 from mdcluster.core.model.cluster import ClusterState
+from mdcluster.core.model.failover import Failover
+from mdcluster.core.model.feature_table import Feature
 from mdcluster.core.rules.failover import nesting
 from mdcluster.core.rules.failover.guests import guest_names
 from mdcluster.core.rules.failover.lifecycle import nesting_refusal
 from mdcluster.failover.guests.checks.locations import array_of
 from mdcluster.failover.guests.checks.safeguards import HOOK
-from mdcluster.failover.guests.libvirt.domain import GuestError, parse_domain
+from mdcluster.failover.guests.libvirt.domain import Domain, GuestError, parse_domain
 from mdcluster.failover.guests.libvirt.libvirt_files import LibvirtFiles
 from mdcluster.failover.guests.pool.bundles import encode
 from mdcluster.failover.guests.pool.sealing import sealing_problems
@@ -87,14 +89,7 @@ def unstorable_guests(
         found = map(StoredSets(state_dir, failover.key).newest, guest_names(failover))
         stored = [one.bundle for one in found if one]
         blobs = {one.domain.uuid: encode(one) for one in stored}
-        services = failover.config.services
-        mapped = (VolumeSpec(MAPPER + one.name, one.mount_point) for one in services.mapped)
-        spec, domains = (
-            Spec((*mapped,), layers=services.layers),
-            (x.domain for x in stored),
-        )
-        texts = (f"the failover of {state.name}: {x.text}" for x in sealing_problems(spec, domains))
-        yield from errors(Topic.HOST, *texts)
+        yield from _sealing_dangers(failover, state.name, (one.domain for one in stored))
         block_count = region_of(state).block_count
         if plan_changes(Directory(), blobs, block_count, 1).without_room:
             needed_kib = sum(-(-len(blob) // BLOCK) for blob in blobs.values()) * BLOCK // 1024
@@ -107,9 +102,36 @@ def unstorable_guests(
             )
 
 
+def unsealable_guests(
+    cluster: ClusterState | None, states: Iterable[ArrayState], root: Path
+) -> Iterator[Finding]:
+    """Yield why the secrets that the guest area has unencrypted could not be encrypted.
+
+    Only a host that has run a guest has its definition, but that host keeps the level from rising.
+    """
+    if cluster is None or cluster.supports(Feature.SEALED_BUNDLES):
+        return
+    names = {state.uuid: state.name for state in states}
+    domains = {one.name: one for one in _domains(LibvirtFiles(root))}
+    for failover in (one for one in cluster.failovers if not one.definitions):
+        own = (domains[guest] for guest in guest_names(failover) if guest in domains)
+        yield from _sealing_dangers(failover, names.get(failover.key, failover.key), own)
+
+
+def _sealing_dangers(failover: Failover, name: str, domains: Iterable[Domain]) -> Iterator[Finding]:
+    services = failover.config.services
+    mapped = (VolumeSpec(MAPPER + one.name, one.mount_point) for one in services.mapped)
+    problems = sealing_problems(Spec((*mapped,), layers=services.layers), domains)
+    yield from errors(Topic.HOST, *(f"the failover of {name}: {x.text}" for x in problems))
+
+
 def _guest_disks(files: LibvirtFiles) -> Iterator[tuple[str, str]]:
+    return ((one.name, disk.source) for one in _domains(files) for disk in one.disks)
+
+
+def _domains(files: LibvirtFiles) -> list[Domain]:
     domains = [*map(files.live_domain, files.started_guests())]
     for path in files.definition_file("any").parent.glob("*.xml"):
         with suppress(GuestError, OSError):
             domains.append(parse_domain(files.definition(path.stem)))
-    return ((one.name, disk.source) for one in domains if one for disk in one.disks)
+    return [one for one in domains if one]

@@ -110,7 +110,9 @@ WARNINGS: dict[str, Verdict | tuple[Verdict, ...]] = {
     "daemon/checks/failovers:unlisted_guests": Harmless(
         "The hook refuses that guest's start, and --check says so before the upgrade."),
     "daemon/checks/failovers:unstorable_guests": Prevented(
-        "The guests stay in the hosts' sets until the guest area has them all.", count=2),
+        "The guests stay in the hosts' sets until the guest area has them all."),
+    "daemon/checks/failovers:_sealing_dangers": Prevented(
+        "Without a key, no guest starts from a blank TPM, and no stored secret is dropped."),
     "daemon/checks/fencing:fencing_dangers": (
         Refused(
             "A disk whose commands outlast the fence does not become a member.",

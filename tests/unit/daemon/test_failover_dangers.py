@@ -13,7 +13,12 @@ from mdcluster.core.model.failover import (
     Services,
     Volume,
 )
-from mdcluster.daemon.checks.failovers import nested_mounts, unlisted_guests, unstorable_guests
+from mdcluster.daemon.checks.failovers import (
+    nested_mounts,
+    unlisted_guests,
+    unsealable_guests,
+    unstorable_guests,
+)
 from mdcluster.failover.guests.checks.safeguards import HOOK
 from mdcluster.failover.guests.pool import sealing
 from mdcluster.failover.guests.pool.bundles import Bundle
@@ -122,3 +127,25 @@ def test_stored_secrets_that_could_not_be_sealed(
     failover = Failover(FailoverConfig(services), definitions=digest)
     found = unstorable_guests(replace(kit.CLUSTER, failovers=(failover,)), [OUTER], tmp_path)
     assert [x for one in found for x in (NO_PLACE, NO_LIBRARY) if x in one.text] == causes
+
+
+@pytest.mark.parametrize(
+    ("level", "groups", "guest", "is_danger"),
+    [
+        (10, (), "web", True),
+        (10, ("vms",), "web", False),
+        (10, (), "db", False),
+        (11, (), "web", False),
+    ],
+)
+def test_unencrypted_secrets_in_the_guest_area_need_a_place_for_the_key(
+    tmp_path, level, groups, guest, is_danger
+):
+    (folder := tmp_path / "etc/libvirt/qemu").mkdir(parents=True)
+    (folder / "web.xml").write_text(guest_xml("web", "/dev/mapper/secret"))
+    layers = Layer(LayerKind.LUKS, "secret"), *(Layer(LayerKind.LVM, one) for one in groups)
+    services = Services((Volume(OUTER.uuid, ""),), layers=layers, libvirt=True)
+    failover = Failover(FailoverConfig(services), pool=(guest,))
+    cluster = replace(kit.CLUSTER, level=level, failovers=(failover,))
+    found = [one.text for one in unsealable_guests(cluster, [OUTER], tmp_path)]
+    assert found == [f"the failover of outer: guest web: {NO_PLACE}"] * is_danger
