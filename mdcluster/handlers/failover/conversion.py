@@ -6,7 +6,8 @@ A failover needs that while it has `definitions`. Its owner converts it before a
    them must have the committed set, and none may fail to answer.
 2. It makes the guest area equal to those bundles, and reports their names. That commit clears
    `definitions`. No guest has run until then, so after a crash the next owner begins again.
-3. Each host deletes its sets once it has applied a state in which the guest area has the guests.
+3. Each host deletes its sets once it has applied a state in which the guest area has the guests, or
+   the failover is gone.
 """
 
 import asyncio
@@ -69,7 +70,7 @@ class Conversion:
 
     def start(self) -> None:
         if self._sets:
-            self._task = start_monitor("deletion of guests' sets", self._delete_converted)
+            self._task = start_monitor("deletion of guests' sets", self._delete_unused)
 
     def close(self) -> None:
         if self._task:
@@ -141,11 +142,11 @@ class Conversion:
         name = self._node.config.name
         return await self._in_thread(partial(offer_of, sets, files, failover, request.guest, name))
 
-    async def _delete_converted(self) -> None:
+    async def _delete_unused(self) -> None:
         async for _ in every(DELETE_PERIOD_S):
             for key, sets in [*self._sets.items()]:
                 failover = failover_of(self._node.stable_state.cluster, key)
-                if failover and failover.pool is not None and self._is_state_applied:
+                if self._is_state_applied and not (failover and failover.definitions):
                     with suppress(MdclusterError):  # The next round tries again.
                         await self._in_thread(sets.delete)
                         del self._sets[key]

@@ -513,7 +513,8 @@ class AgentLink:
     async def _sealed(self, key: ArrayId, uuid: str, bundle: bytes) -> bytes | None:
         """Have the agent encrypt a bundle. Return None until it has opened the layers."""
         if not may_seal(self._node.stable_state.cluster):
-            raise MdclusterError("their secrets can be encrypted only once every node is upgraded")
+            cure = "upgrade every node, and remove any [policy] feature_level_max"
+            raise MdclusterError(f"their secrets cannot be encrypted at this feature level; {cure}")
         blobs = Blobs(self._mailbox.directory)
         request = SealRequest(key, uuid, blobs.put(bundle))
         answer = await self._ask_within(questions.SEAL, request, CHECK_TIMEOUT_S)

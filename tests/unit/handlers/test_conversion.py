@@ -170,3 +170,17 @@ async def test_guests_start_and_sets_go_only_once_the_commit_is_applied(hosts, m
     assert await owner.advance(hosts.failover, 1)
     await until(lambda: not failovers_with_sets(hosts.base / "b"))
     owner.close()
+
+
+async def test_the_sets_of_a_removed_failover_go_once_that_is_applied(hosts, monkeypatch):
+    monkeypatch.setattr(conversion, "DELETE_PERIOD_S", 0.001)
+    hosts.store("b", "secret", (1, 1))
+    (owner := hosts.start()).start()
+    await asyncio.sleep(0.02)
+    hosts.applied.clear()
+    hosts.state.cluster = replace(hosts.state.cluster, failovers=())
+    await asyncio.sleep(0.02)
+    assert failovers_with_sets(hosts.base / "b")
+    hosts.applied[CLUSTER_KEY] = 1
+    await until(lambda: not failovers_with_sets(hosts.base / "b"))
+    owner.close()
