@@ -29,6 +29,8 @@ MARKS = '-m "${MARKS:-not soak}"'
 COMMAND_FOLDERS = "tools,config,control,failover,conventions"
 DISK_FOLDERS = "md,members,metadata"
 SPREAD = "-n $JOBS --dist worksteal"
+IN_ORDER = "--maxprocesses 24 --dist loadgroup --no-loadscope-reorder"
+"""Cluster tests mostly wait, so they get several workers for each core. The longest start first."""
 WALK = "$([ $WALK_STEPS ] && echo --steps $WALK_STEPS || echo --seconds ${WALK_S:-1200})"
 SEED = "${SEED:+--seed $SEED}"
 SEEDS = (
@@ -95,9 +97,14 @@ SUITES = {
         "real daemons, sockets and files (DELAYS=seed or random delays the daemons)",
         f"""
         [ -z "$DELAYS" ] || export MDCLUSTER_TEST_DELAYS=$DELAYS
-        TMPDIR=$IN_MEMORY pytest {MARKS} -n $((JOBS * 3)) --maxprocesses 24 tests/cluster
+        TMPDIR=$IN_MEMORY pytest {MARKS} -n $((JOBS * 6)) {IN_ORDER} tests/cluster
         """,
         tools.EXTENDED,
+    ),
+    "cluster-sample": Suite(
+        "those of them that tests/cluster/quick.txt lists",
+        f"TMPDIR=$IN_MEMORY pytest -n $((JOBS * 4)) {IN_ORDER} @tests/cluster/quick.txt",
+        tools.QUICK,
     ),
     "sim": Suite(
         "SEEDS=1000 simulated clusters, from SEED=n or random (REPLAY=seed shows one)",
@@ -221,7 +228,7 @@ SUITES = {
         f"""
         pytest -m soak {SPREAD} tests/unit tests/scenarios tests/sim || [ $? = 5 ]
         export TMPDIR=$IN_MEMORY
-        pytest -m soak -n $((JOBS * 3)) -k 'not test_setup.py' tests/cluster
+        pytest -m soak -n $((JOBS * 4)) {IN_ORDER} -k 'not test_setup.py' tests/cluster
         pytest -m soak -n $JOBS -k test_setup.py tests/cluster
         """,
         f"{tools.EXTENDED} {tools.PACKAGING}",
@@ -248,7 +255,7 @@ GROUPS = {
     "check": Group("lint, the scenarios and 20 seeds", [CHECK]),
     DEFAULT: Group(
         "the default: also the unit and cluster tests that are not marked `extended`",
-        [[f"cluster {QUICK}", *(f"{name} {QUICK}" for name in UNIT), *CHECK]],
+        [["cluster-sample", *(f"{name} {QUICK}" for name in UNIT), *CHECK]],
     ),
     # Every seed and length is fixed, so that a commit's verdict does not depend on luck.
     "ci": Group(

@@ -41,7 +41,8 @@ def test_a_group_names_only_suites(name):
 
 
 def test_ci_has_the_quick_suites_and_the_counts():
-    assert {*suites_of(GROUPS[DEFAULT]), "vm-counts"} <= {*suites_of(GROUPS["ci"])}
+    quick = {name.removesuffix("-sample") for name in suites_of(GROUPS[DEFAULT])}
+    assert {*quick, "vm-counts"} <= {*suites_of(GROUPS["ci"])}
 
 
 def test_every_script_is_valid_bash():
