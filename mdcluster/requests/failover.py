@@ -46,9 +46,26 @@ def failover_change(verb: Verb, args: AnyFailoverArgs, view: NodeView) -> Failov
         is_drain = verb is Verb.DRAIN
         return SetDrained(node_name(args.node, view), is_drain, is_drain and args.cold)
     state = find_array(array_states(view), args.array)
+    if verb in (Verb.FAILOVER_RESUME, Verb.FAILOVER_MOVE):
+        _require_convertible(view, state)
     if isinstance(args, ArrayModeArgs):
         return SetFailoverMode(state.uuid, MODE_BY_VERB[verb])
     return _move(args, state, view)
+
+
+def _require_convertible(view: NodeView, state: ArrayState) -> None:
+    """Refuse to start guests that are still in sets while a voter of release 0.10 is connected.
+
+    Only that voter could start them, and it cannot fetch newer files from the upgraded hosts.
+    """
+    failover = failover_of(view.cluster, state.uuid)
+    if not (failover and failover.definitions) or failover.ownership:
+        return
+    versions = dict(view.versions)
+    for voter in view.cluster.voters:
+        if voter.node in view.up and versions.get(voter.node, "").startswith("0.10."):
+            cause = f"the guests of {state.name} could start from outdated files on {voter.name}"
+            raise RequestError(Refusal(Code.NEEDS_UPGRADE, cause, f"upgrade {voter.name} first"))
 
 
 def _move(args: FailoverMoveArgs, state: ArrayState, view: NodeView) -> MoveFailover | MoveGuests:

@@ -11,7 +11,7 @@ import pytest
 from mdcluster.control.arrays import WaitInfo
 from mdcluster.control.failover import settings_of
 from mdcluster.control.json_records import from_json
-from mdcluster.control.verbs import FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
+from mdcluster.control.verbs import ArrayModeArgs, FailoverArgs, FailoverMoveArgs, NodeArgs, Verb
 from mdcluster.core.model import failover as model
 from mdcluster.core.model.changes import MoveFailover
 from mdcluster.core.model.cures import Hint, mdcadm
@@ -29,7 +29,7 @@ from mdcluster.handlers.failover.commands import FailoverCommands
 from mdcluster.handlers.failover.configuring import Checked, Configurator
 from mdcluster.handlers.failover.goals import Goal
 from mdcluster.metrics.snapshot import metric_families
-from mdcluster.requests.failover import arrays_to_search, new_config
+from mdcluster.requests.failover import arrays_to_search, failover_change, new_config
 from mdcluster.runtime.calls import FAILOVER_ADDRESS_CHECK, FAILOVER_CHECK
 from mdcluster.status import views
 from mdcluster.status.failover.cures import adapt_wait
@@ -477,3 +477,21 @@ def test_the_reports_name_a_guest_in_trouble_but_not_one_that_is_off():
     samples = (x for one in metric_families(status, (), {}) for x in one.samples)
     down = {x.labels["guest"]: x.value for x in samples if x.name == "mdcluster_guest_down"}
     assert down == {"web": 0, "db": 0, "mail": 1}
+
+
+@pytest.mark.parametrize(
+    ("verb", "args"),
+    [
+        (Verb.FAILOVER_RESUME, ArrayModeArgs("p", "data")),
+        (Verb.FAILOVER_MOVE, FailoverMoveArgs("p", "data", "n0")),
+    ],
+)
+def test_guests_in_sets_do_not_start_beside_a_voter_that_cannot_fetch_them(verb, args):
+    def change(definitions, version, up=kit.NODES[1:]):
+        seen = view(model.Failover(PLAIN, Mode.STOPPED, definitions=definitions))
+        seen = replace(seen, versions=((kit.NODES[1], version),), up=frozenset(up))
+        return failover_change(verb, args, seen)
+
+    with pytest.raises(RequestError, match="upgrade n1 first"):
+        change("digest", "0.10.0")
+    assert change("digest", "0.11.0") == change("", "0.10.0") == change("digest", "0.10.0", ())
