@@ -15,6 +15,8 @@ def run_pytest_in_guest(
 ) -> str:
     """Run pytest in the guest, and echo and return its output. Fail if it fails or times out."""
     words = ["python", "-m", "pytest", "-v", "--instafail", "-p", "no:cacheprovider", *arguments]
+    # The checkout is read-only for a guest.
+    env = {"HYPOTHESIS_STORAGE_DIRECTORY": "/tmp/hypothesis", **(env or {})}
     process = guest.spawn("suite", f"exec {shlex.join(words)}", env=env)
     shown, end_s = 0, time.monotonic() + limit_s
     rc = None

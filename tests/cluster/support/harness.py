@@ -108,6 +108,7 @@ class Daemon:
             with self._changed:
                 self.log_lines.append(line)
                 self._changed.notify_all()
+        process.stderr.close()
         with self._changed:
             self._changed.notify_all()
 

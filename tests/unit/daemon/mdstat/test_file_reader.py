@@ -2,6 +2,8 @@
 
 import os
 import signal
+import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -14,7 +16,17 @@ def children():
     return {int(pid) for task in tasks for pid in task.read_text().split()}
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning")  # A killed child is never awaited.
+@pytest.fixture(autouse=True)
+def reap_children(monkeypatch):
+    """The reader never waits for a child that it has killed, nor closes its output."""
+    with ExitStack() as stack:
+        start = subprocess.Popen
+        monkeypatch.setattr(
+            subprocess, "Popen", lambda *a, **k: stack.enter_context(start(*a, **k))
+        )
+        yield
+
+
 def test_the_child_rereads_the_file_and_is_replaced_if_killed(tmp_path):
     path, before = tmp_path / "mdstat", children()
     path.write_text("one\n" * 50_000)
