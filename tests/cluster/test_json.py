@@ -85,7 +85,7 @@ def test_every_document_fits_its_schema(tmp_path: Path) -> None:
         while told[-1]["event"] != "node_down":
             told.append(json.loads(events.stdout.readline()))
         events.terminate()
-        events.wait(TIMEOUT_S)
+        events.communicate(timeout=TIMEOUT_S)
         for one in told:
             schemas.check("events", one)
         assert {"stream_begun", "committed", "sync_started"} <= {one["event"] for one in told}

@@ -66,6 +66,7 @@ class Server:
                 assert self.process.wait(TIMEOUT_S) == 0
             finally:
                 self.process.kill()
+        self.process.stdout.close()
 
     @contextmanager
     def child(self):

@@ -8,6 +8,7 @@ import pytest
 from mdcluster import upgrade_check
 from mdcluster.core.model.features import FLOOR_FEATURE_LEVEL
 from tests import released
+from tests.cluster.support import fork_server
 from tests.cluster.support.mixed_releases import CURRENT_PYTHON, MixedCluster
 from tests.timings import TIMEOUT_S
 
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.cluster
 def refusal(daemon):
     command = [sys.executable, "-m", upgrade_check.__name__, f"--config={daemon.config}"]
     command += [f"--clusterips={daemon.clusterips}", f"--name={daemon.name}"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    done = fork_server.run(command)
     assert done.returncode == bool(done.stderr)
     return done.stderr
 

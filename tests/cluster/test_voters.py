@@ -57,7 +57,7 @@ def test_a_new_host_in_the_place_of_an_old_one_is_admitted(tmp_path: Path) -> No
             return any("mdcadm --admit c" in w.ends for w in found)
 
         cluster.until(told, "it is said that c has no vote")
-        writer.client().call(Verb.ADMIT, NodeArgs("p", "c"))
+        writer.request(Verb.ADMIT, NodeArgs("p", "c"))
         cluster.until(lambda: not writer.status().waiting, "nothing waits any more")
         assert writer.status().quorum.voters == 3
 

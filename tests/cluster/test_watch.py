@@ -77,6 +77,6 @@ def test_json_lines_of_a_real_daemon_fit_their_schema(tmp_path: Path) -> None:
         while documents[-1]["arrays"][0]["sync"]:
             documents.append(json.loads(process.stdout.readline()))
         process.terminate()
-        process.wait(TIMEOUT_S)
+        process.communicate(timeout=TIMEOUT_S)
         for document in documents:
             schemas.check("watch", document)

@@ -4,6 +4,7 @@ import argparse
 import os
 import random
 import sys
+from functools import partial
 
 from tests.suites import tools
 from tests.suites.run import LOGS, ROOT, Runner
@@ -37,10 +38,9 @@ def main():
         return print(listing())
     if name not in GROUPS and name not in SUITES:
         return f"There is no suite {name!r}. Choose one for `make test SUITE=NAME`:\n\n{listing()}"
-    if not tools.install(tools_of(name)):
-        return 1
+    install_tools = partial(tools.install, tools_of(name))
     if args.only_tools:
-        return 0
+        return install_tools()
     sys.stdout.reconfigure(line_buffering=True)
     for variable in ("MAKEFLAGS", "MAKELEVEL"):  # The tests run make too.
         os.environ.pop(variable, None)
@@ -49,8 +49,9 @@ def main():
         print(f"to repeat this run: make test SUITE={name} SEED={seed}")
     if name in GROUPS:
         print(f"running {', '.join(suites_of(GROUPS[name]))}; logs in {LOGS.relative_to(ROOT)}/")
-        counts = Runner().run_group(GROUPS[name])
+        counts = Runner().run_group(GROUPS[name], install_tools)
     else:
+        install_tools()
         counts = Runner().run_alone(name)
     print(f"{counts['passed']} passed, {counts['failed']} failed, {counts['skipped']} skipped")
     return int(bool(counts["failed"]))

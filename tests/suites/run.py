@@ -19,7 +19,6 @@ ROOT = Path(__file__).parents[2]
 LOGS = ROOT / ".pytest_cache/suites"
 JOBS = int(os.environ.get("JOBS") or os.process_cpu_count())
 SHARED_MEMORY = "/dev/shm"
-PYTEST_WARNS = "= warnings summary ="
 
 # With the padding, malloc reuses the buffers of disk images instead of faulting each one in.
 PRELUDE = """
@@ -65,14 +64,18 @@ class Runner:
         """Run one suite on the terminal, and return its counts."""
         return self._run(name, None)
 
-    def run_group(self, group):
-        """Run all of a group's suites, also after a failure, and return their counts."""
+    def run_group(self, group, install_tools):
+        """Run all of a group's suites, also after a failure, and return their counts.
+
+        The fillers need no tools, so they begin during the installation.
+        """
         with ThreadPoolExecutor(JOBS) as fillers, ThreadPoolExecutor() as pool:
             try:
                 filled = [fillers.submit(self._run_logged, x, True) for x in group.fillers]
+                install_tools()
                 counts = [x for stage in group.stages for x in pool.map(self._run_logged, stage)]
                 return sum([*counts, *(x.result() for x in filled)], Counter())
-            except KeyboardInterrupt:  # The terminal's signal does not reach other sessions.
+            except BaseException:  # Not even the terminal's signal reaches the fillers' sessions.
                 self._is_interrupted = True
                 for session in [*self._sessions]:
                     with suppress(ProcessLookupError):
@@ -88,7 +91,7 @@ class Runner:
             counts = self._run(entry, log, is_filler)
             log.seek(0)
             output = log.read()
-        if self._is_interrupted or not (counts["failed"] or PYTEST_WARNS in output):
+        if self._is_interrupted or not (counts["failed"] or "Warning: " in output):
             output = ""
         verdict, took_s = "FAILED" if counts["failed"] else "ok", time.monotonic() - began_s
         print(f"{output}{verdict:7}{name:19}{counts.total():6} in {took_s:4.0f} s\n", end="")

@@ -261,20 +261,21 @@ GROUPS = {
     "ci": Group(
         "what .ci/run runs",
         [
-            [*UNIT, "vm-driver"],
-            ["cluster"],
-            ["oracle SEED=1 WALK_STEPS=30", "walk SEED=1 WALK_STEPS=30", "pairs-sample"],
+            # Test hosts wait the most, so they come while there are fillers left.
+            ["vm-counts"],
             ["vm-faults", "copy-walk SEED=1 WALK_STEPS=60"],
             ["kernel-copy-walk SEED=11 WALK_STEPS=25", "pool-walk SEED=1 WALK_STEPS=10"],
-            ["vm-counts"],
+            ["oracle SEED=1 WALK_STEPS=30", "walk SEED=1 WALK_STEPS=30", "pairs-sample"],
+            ["cluster"],
+            [*UNIT, "vm-driver"],
         ],
         (
             "lint",
+            "sim-tests",
             "scenarios",
             "planted-scenarios",
-            "sim-tests",
-            "sim SEEDS=200",
             "forecasts SEEDS=400",
+            "sim SEEDS=200",
         ),
     ),
     "unit": Group("all unit tests", [UNIT]),

@@ -28,6 +28,7 @@ EARLIER_PACKAGES = f"{_DIST_PACKAGES}/installer:pybuild-plugin-pyproject " + " "
 
 
 def install(tools):
-    """Install the missing tools, or name them. Return whether all are there."""
+    """Install the missing tools, or name them and exit."""
     script = Path(__file__).with_name("need-tools.sh")
-    return not subprocess.call([script, *dict.fromkeys(tools.split())])
+    if subprocess.call([script, *dict.fromkeys(tools.split())]):
+        raise SystemExit(1)

@@ -28,7 +28,8 @@ def test_a_group_counts_every_kind_of_failure_and_shows_only_their_output(tmp_pa
         "bad-filler": Suite("", "false"),
     }
     stages = [["tests", "first-line", "killed"], ["variable WORDS='a b'"]]
-    counts = Runner(suites, tmp_path).run_group(Group("", stages, ("filler", "bad-filler")))
+    group = Group("", stages, ("filler", "bad-filler"))
+    counts = Runner(suites, tmp_path).run_group(group, install_tools=lambda: None)
     assert counts == Counter(passed=3, failed=4, skipped=1)
     output = capsys.readouterr().out
     assert "the cause" in output and "lost" in output and "noise" not in output
