@@ -17,9 +17,16 @@ SLOW_NAMES = """
     failover-stuck failover-returns failover-places-faults failover-places-stuck
     failover-places-deaths failover-places-anchored failover-places-memory
     quiet-array quiet-array-silent-node refresh-on-request held-sync-yields bad-sectors-again
+    apply-fence-fails apply-last-copy-waits apply-late-with-witness apply-superseded-fails
+    bad-sector-and-spare cannot-apply degraded-wait dry-run-beside-commits exclusive-unowned
+    failover-absent-agent failover-changes failover-faults failover-fenced failover-guests
+    failover-moves failover-nesting failover-placement failover-places-move failover-restart
+    failover-storage-quorum hung-sync-yields late-retry many-arrays-scan-behind-starts
+    many-arrays-takeover nobody-can-apply pause shrink-joins-between shrink-size
+    storage-comes-late tie-guests
 """
 SLOW = set(map(scenario_path, SLOW_NAMES.split()))
-"""Together these cost as much as 250 others, so `make test` leaves them to CI."""
+"""Together these cost more than all others, so `make test` leaves them to CI."""
 
 
 @pytest.mark.parametrize(

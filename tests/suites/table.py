@@ -26,8 +26,12 @@ class Group(NamedTuple):
 
 
 MARKS = '-m "${MARKS:-not soak}"'
-COMMAND_FOLDERS = "tools,config,control,failover,conventions"
-DISK_FOLDERS = "md,members,metadata"
+UNIT_FOLDERS = {
+    "unit-tools": "tools config control",
+    "unit-failover": "failover conventions",
+    "unit-runtime": "runtime mesh status",
+    "unit-disks": "md members metadata",
+}
 SPREAD = "-n $JOBS --dist worksteal"
 IN_ORDER = "--maxprocesses 24 --dist loadgroup --no-loadscope-reorder"
 """Cluster tests mostly wait, so they get several workers for each core. The longest start first."""
@@ -47,6 +51,13 @@ HOSTS = """
 RESUMED = """
     export MDCLUSTER_VM_RESULTS=${VM_RESULTS:-.vm-results.jsonl} MDCLUSTER_VM_AGAIN=$AGAIN
 """
+
+
+def unit_part(name, folders):
+    # Drivers and formats stay on a disk, which checks the alignment of direct I/O.
+    place = "" if name == "unit-disks" else "TMPDIR=$IN_MEMORY"
+    paths = " ".join(f"tests/unit/{folder}" for folder in folders.split())
+    return Suite(f"the unit tests in: {folders}", f"{place} pytest {MARKS} {paths}", tools.EXTENDED)
 
 
 def on_test_hosts(mark):
@@ -73,20 +84,11 @@ SUITES = {
         """,
     ),
     # Each part collects only its own tests, whereas every worker of xdist would collect them all.
-    "unit-commands": Suite(
-        "the unit tests of the commands, the settings and the failover, and the conventions",
-        f"TMPDIR=$IN_MEMORY pytest {MARKS} tests/unit/{{{COMMAND_FOLDERS}}}",
-        tools.EXTENDED,
-    ),
-    "unit-daemon": Suite(
-        "those of the daemon's other parts",
+    **{name: unit_part(name, folders) for name, folders in UNIT_FOLDERS.items()},
+    "unit-rest": Suite(
+        "the other unit tests",
         f"TMPDIR=$IN_MEMORY pytest {MARKS} tests/unit "
-        f"--ignore=tests/unit/{{{COMMAND_FOLDERS},{DISK_FOLDERS}}}",
-        tools.EXTENDED,
-    ),
-    "unit-disks": Suite(
-        "those of drivers and formats, on a disk, which checks the alignment of direct I/O",
-        f"pytest {MARKS} tests/unit/{{{DISK_FOLDERS}}}",
+        f"--ignore=tests/unit/{{{','.join(' '.join(UNIT_FOLDERS.values()).split())}}}",
         tools.EXTENDED,
     ),
     "scenarios": Suite(
@@ -247,12 +249,12 @@ SUITES = {
 }
 
 QUICK = "MARKS='not extended and not soak'"
-UNIT = ["unit-commands", "unit-daemon", "unit-disks"]
-CHECK = ["lint", f"scenarios {QUICK}", "sim SEEDS=20 NO_FLOORS=1"]
+UNIT = [*UNIT_FOLDERS, "unit-rest"]
+CHECK = ["lint", f"scenarios {QUICK}", "sim SEEDS=8 NO_FLOORS=1"]
 DEFAULT = "quick"
 
 GROUPS = {
-    "check": Group("lint, the scenarios and 20 seeds", [CHECK]),
+    "check": Group("lint, the scenarios and a few seeds", [CHECK]),
     DEFAULT: Group(
         "the default: also the unit and cluster tests that are not marked `extended`",
         [["cluster-sample", *(f"{name} {QUICK}" for name in UNIT), *CHECK]],

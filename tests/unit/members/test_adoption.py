@@ -35,6 +35,8 @@ from tests.unit.members import kit
 from tests.unit.members.kit import INCARNATIONS, Host, on_disk, state_after
 from tests.unit.tools.committed import create_committed_array
 
+pytestmark = pytest.mark.extended
+
 OP = 7
 
 
@@ -569,7 +571,6 @@ async def test_a_retry_completes_an_interrupted_release(array: PlainArray, tmp_p
     assert on_disk(array.paths[1]).superblock is not None
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("then", ["commit", "release"])
 async def test_a_release_that_lands_after_the_next_adoption_is_undone(array, tmp_path, then):
     """The releasing writer was frozen between its lease check and its superblock write."""

@@ -50,6 +50,8 @@ from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, Host, entry, image, on_disk, state_after
 from tests.unit.metadata.images import superblock as some_superblock
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def host(tmp_path: Path) -> Host:

@@ -26,6 +26,8 @@ from mdcluster.members.slots import area_layout
 from tests.unit.members import kit
 from tests.unit.members.kit import ARRAY, Host
 
+pytestmark = pytest.mark.extended
+
 DEVICE = kit.device(0)
 
 

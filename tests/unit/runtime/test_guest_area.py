@@ -20,6 +20,8 @@ from tests.support.single_node import SingleNode
 from tests.unit.md.driver_suite import wait_until
 from tests.unit.members.kit import ARRAY, bad_sectors, device, new_member
 
+pytestmark = pytest.mark.extended
+
 GUEST = str(UUID(int=1))
 OLD, NEW = b"old secret " * 900, b"new secret " * 900
 

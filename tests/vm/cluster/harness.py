@@ -13,6 +13,7 @@ import re
 import signal
 import time
 import uuid
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -200,9 +201,10 @@ class VmCluster:
     def client(self, name: str) -> Client:
         if name not in self._clients:
             path = self.lab[name].tunnel(SOCKET_PATH)
-            self._clients[name] = Client(
+            self._clients[name] = client = Client(
                 path, silence_timeout_s=REPLY_TIMEOUT_S, reconnect_timeout_s=RECONNECT_S
             )
+            weakref.finalize(self, client.close)
         return self._clients[name]
 
     def status(self, name: str) -> ClusterStatus:

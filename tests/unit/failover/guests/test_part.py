@@ -23,6 +23,8 @@ from tests.support.failover_rig import until
 from tests.support.guest_hosts import GUESTS
 from tests.support.mock_libvirt import writes
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 async def part(host):

@@ -18,6 +18,8 @@ from mdcluster.failover.parts.layers import Layers, lock_for_join
 from mdcluster.failover.parts.part import PartError
 from tests.support.mapper_host import SETUP, SPEC, MapperHost
 
+pytestmark = pytest.mark.extended
+
 LOCK = "run/own/V_my-vg"
 HOLDER = Assignment(1, Duty.SHARE, share=Share("b"))
 MOVING_OWNER = Assignment(2, Duty.SHARE, share=Share("a", is_owner=True))

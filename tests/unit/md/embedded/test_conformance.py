@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from mdcluster.core.model.array import MemberState
 from mdcluster.core.model.ids import Incarnation, NodeId
 from mdcluster.md.plan import no_hook, plan, run_steps
@@ -10,6 +12,8 @@ from tests.unit.md.driver_suite import ARRAY, SLOT_SECTORS, DriverSuite, array, 
 from tests.unit.md.embedded_lab import EmbeddedLab
 from tests.unit.md.no_bitmap_suite import NoBitmapSuite
 from tests.unit.md.walk_suite import WalkSuite
+
+pytestmark = pytest.mark.extended
 
 
 class TestEmbedded(DriverSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):

@@ -12,6 +12,8 @@ from mdcluster.md.embedded.nbd.protocol import CommandFlag, NbdCommand, NbdProto
 from tests.support import nbd_codec
 from tests.support.nbd_codec import Reply
 
+pytestmark = pytest.mark.extended
+
 U16 = st.integers(0, (1 << 16) - 1)
 U32 = st.integers(0, (1 << 32) - 1)
 U64 = st.integers(0, (1 << 64) - 1)

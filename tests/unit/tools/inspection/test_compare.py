@@ -19,6 +19,8 @@ from mdcluster.tools import mdcinspect
 from tests.plain_images import plain_array
 from tests.unit.tools.committed import CommittedArray, create_committed_array
 
+pytestmark = pytest.mark.extended
+
 Capture = pytest.CaptureFixture[str]
 
 

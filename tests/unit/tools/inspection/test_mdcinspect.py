@@ -30,6 +30,8 @@ from tests.unit.metadata.images import Images, record, write_images
 from tests.unit.tools.committed import CommittedArray, create_committed_array
 from tests.unit.variants import extended_except
 
+pytestmark = pytest.mark.extended
+
 VIEWS = tuple(mdcinspect.VIEWS)
 WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_APPEND
 

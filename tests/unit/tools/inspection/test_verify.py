@@ -27,6 +27,8 @@ from tests.plain_images import (
 from tests.unit.tools.committed import CommittedArray, create_committed_array
 from tests.unit.variants import extended_except
 
+pytestmark = pytest.mark.extended
+
 BITMAP_AT_BYTES = sb.SUPER_OFFSET_BYTES + BITMAP_AT_SECTORS * sb.SECTOR
 
 
@@ -253,7 +255,6 @@ def test_two_states_of_one_commit(
     assert "commit (1, 4) of aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee differs from the copy at" in err
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "changes",
     [

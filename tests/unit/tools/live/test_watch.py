@@ -50,7 +50,7 @@ from tests.unit.control.samples import ARRAYS, MDSTAT, STATUS, SYNC
 from tests.unit.limits import LIMIT_S
 from tests.unit.tools import schemas
 
-pytestmark = pytest.mark.usefixtures("utc")
+pytestmark = [pytest.mark.usefixtures("utc"), pytest.mark.extended]
 STATUS_WITHOUT_WAITS = STATUS._replace(waiting=())
 NAMED_ARRAYS = tuple(
     array._replace(name=name)
