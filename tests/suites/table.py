@@ -281,7 +281,7 @@ GROUPS = {
         ),
     ),
     "unit": Group("all unit tests", [UNIT]),
-    "planted": Group("all planted bugs", [["planted-scenarios", "planted-sim"]]),
+    "planted": Group("all planted bugs", [["planted-scenarios", "planted-sim", "sim-tests"]]),
     "kernel-walks": Group(
         "every walk on the kernel driver",
         [
