@@ -18,6 +18,8 @@ from tests.suites.table import SUITES
 ROOT = Path(__file__).parents[2]
 LOGS = ROOT / ".pytest_cache/suites"
 JOBS = int(os.environ.get("JOBS") or os.process_cpu_count())
+SIDE_BY_SIDE = 3 * JOBS
+"""Suites also wait, so more of them run at once than there are cores."""
 SHARED_MEMORY = "/dev/shm"
 
 # With the padding, malloc reuses the buffers of disk images instead of faulting each one in.
@@ -69,7 +71,7 @@ class Runner:
 
         The fillers need no tools, so they begin during the installation.
         """
-        with ThreadPoolExecutor(JOBS) as fillers, ThreadPoolExecutor() as pool:
+        with ThreadPoolExecutor(JOBS) as fillers, ThreadPoolExecutor(SIDE_BY_SIDE) as pool:
             try:
                 filled = [fillers.submit(self._run_logged, x, True) for x in group.fillers]
                 install_tools()

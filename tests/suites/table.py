@@ -73,10 +73,11 @@ def on_test_hosts(mark):
 
 SUITES = {
     "lint": Suite(
-        "formatting, linter, strict types and layers",
+        "formatting and the linter", "$PYTHON -m ruff format --check .\n$PYTHON -m ruff check ."
+    ),
+    "types": Suite(
+        "strict types, and the layers of ARCHITECTURE.md",
         """
-        $PYTHON -m ruff format --check .
-        $PYTHON -m ruff check .
         rm -rf .venv/typed && mkdir -p .venv/typed/mdcluster
         ln -sr mdcluster/* daemon tools .venv/typed/mdcluster/
         $PYTHON -m mypy
@@ -249,14 +250,14 @@ SUITES = {
 }
 
 QUICK = "MARKS='not extended and not soak'"
-UNIT = [*UNIT_FOLDERS, "unit-rest"]
-CHECK = ["lint", f"scenarios {QUICK}", "sim SEEDS=8 NO_FLOORS=1"]
+UNIT = ["unit-rest", *UNIT_FOLDERS]
+CHECK = [f"scenarios {QUICK}", "sim SEEDS=8 NO_FLOORS=1", "lint"]
 DEFAULT = "quick"
 
 GROUPS = {
-    "check": Group("lint, the scenarios and a few seeds", [CHECK]),
+    "check": Group("lint, types, the scenarios and a few seeds", [["types", *CHECK]]),
     DEFAULT: Group(
-        "the default: also the unit and cluster tests that are not marked `extended`",
+        "the default: `check` without types, and the tests that are not marked `extended`",
         [["cluster-sample", *(f"{name} {QUICK}" for name in UNIT), *CHECK]],
     ),
     # Every seed and length is fixed, so that a commit's verdict does not depend on luck.
@@ -273,6 +274,7 @@ GROUPS = {
         ],
         (
             "lint",
+            "types",
             "sim-tests",
             "scenarios",
             "planted-scenarios",
