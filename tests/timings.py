@@ -1,4 +1,4 @@
-"""The limit of a wait, and short timings for simulated clocks and for the walks."""
+"""The limit of a wait, and short timings for simulated clocks and for the pairs."""
 
 from mdcluster.core.timing import Timing
 

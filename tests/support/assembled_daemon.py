@@ -40,11 +40,6 @@ nbd_dir = '{base}/nbd'
 [driver]
 kind = '{driver}'
 members = ['{base}/*.img']
-[timing]
-heartbeat_ms = 50
-lease_ms = 500
-election_min_ms = 600
-election_max_ms = 700
 [metrics]
 listen = '127.0.0.1:{port}'
 [quorum]

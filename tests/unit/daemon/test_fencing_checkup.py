@@ -2,11 +2,14 @@
 
 from unittest.mock import AsyncMock, Mock, patch
 
+import pytest
+
 from mdcluster.control.checkup import Topic, errors
 from mdcluster.daemon.checks.checkup import NodeChecker
 from tests.support.assembled_daemon import assembled_daemon
 
 
+@pytest.mark.extended
 async def test_it_has_every_finding_about_fencing_without_the_other_checks(tmp_path):
     built = Mock(side_effect=lambda *parts: NodeChecker(*parts))  # noqa: PLW0108
     with patch("mdcluster.daemon.frontend.NodeChecker", built):

@@ -9,7 +9,7 @@ from mdcluster.control.verbs import ARGS
 from mdcluster.core.model.reasons import Code
 from mdcluster.md.embedded.nbd.protocol import NbdError
 from tests.nbd_client import NbdRequestError
-from tests.timings import SHORT_VALUES, TIMEOUT_S, timing_table
+from tests.timings import TIMEOUT_S, timing_table
 from tests.walk import services
 from tests.walk.admin import DONE, Admin
 from tests.walk.copies import daemon
@@ -31,7 +31,8 @@ class Rig(ExitStack):
     name = "r"
     disk_count, image_bytes = 5, IMAGE_BYTES
     settings = ""
-    timings = SHORT_VALUES
+    timings = frozendict(fence_delay_ms=0)
+    """The other timings are the shipped ones, whose leases outlast a busy machine's stalls."""
     io_s = 3.0
     detection_s = 10.0
     """How long a fault may go unreported. Detection takes 2 to 3 s, and the machine may be slow."""

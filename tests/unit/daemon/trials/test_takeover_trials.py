@@ -93,6 +93,7 @@ async def until_facts(daemon, wanted):
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.extended
 async def test_a_hung_disk_and_a_failed_commit_are_problems_of_the_journal(tmp_path, monkeypatch):
     answers = threading.Event()
     async with assembled_daemon(tmp_path / "d", "embedded") as daemon:
