@@ -269,8 +269,8 @@ GROUPS = {
             ["vm-faults", "copy-walk SEED=1 WALK_STEPS=60"],
             ["kernel-copy-walk SEED=11 WALK_STEPS=25", "pool-walk SEED=1 WALK_STEPS=10"],
             ["oracle SEED=1 WALK_STEPS=30", "walk SEED=1 WALK_STEPS=30", "pairs-sample"],
-            [*UNIT_FOLDERS, "vm-driver"],
-            ["cluster", "unit-rest"],
+            [*UNIT, "vm-driver"],
+            ["cluster"],
         ],
         (
             "lint",

@@ -6,6 +6,7 @@ import logging
 import re
 from collections.abc import Coroutine
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -155,6 +156,9 @@ def quick_restarts(monkeypatch):
 async def test_each_monitor_is_restarted_and_shown(
     tmp_path, driver, caplog, monkeypatch, quick_restarts
 ):
+    # The task that clears the bitmap would end by itself once the array has been idle for a while.
+    monkeypatch.setattr("mdcluster.md.embedded.bitmap.SlotBitmap.clear_idle", AsyncMock())
+
     async def crash_once(task):
         error = None
         while error is None or not is_logged(caplog, error):  # A monitor may handle it by itself.
